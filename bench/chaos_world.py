@@ -74,7 +74,7 @@ class World:
         """Start the site, or wait until its supervisor has brought back the killed processes. One at a time."""
 
         def up_or_down() -> bool:
-            status = control.status(Home(self.home))
+            status = control.read_site_status(Home(self.home))
             return bool(status["ready"] or not status["running"])
 
         with self._supervisor:

@@ -43,9 +43,9 @@ def memory_mb(processes: Iterable[psutil.Process]) -> float:
 def _processes(site: BenchSite) -> list[psutil.Process]:
     """Return the supervisor and everything below it, also what `status` does not list."""
     from dmsweb.home import Home
-    from dmsweb.launch.processes.table import running_pid
+    from dmsweb.launch.processes.table import find_supervisor_pid
 
-    pid = running_pid(Home(site.home))
+    pid = find_supervisor_pid(Home(site.home))
     if not pid:
         raise RuntimeError(f"the site in {site.home} has ended")
     supervisor = psutil.Process(pid)

@@ -110,19 +110,19 @@ def site(folder: Path) -> dict[str, Client]:
     from django.test import Client
 
     from dmsweb.accounts.models import User
-    from dmsweb.accounts.services import user_create
+    from dmsweb.accounts.services import create_user
 
     settings.ALLOWED_HOSTS = ["*"]
     settings.STORAGES = settings.STORAGES | {
         "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.StaticFilesStorage"}
     }
-    people = {"admin": User.objects.get(username="admin"), "bob": user_create("bob")}
+    people = {"admin": User.objects.get(username="admin"), "bob": create_user("bob")}
     clients = {name: Client() for name in people}
     for name, client in clients.items():
         client.force_login(people[name])
-    from dmsweb.warm import warm
+    from dmsweb.warm import warm_up_process
 
-    warm()
+    warm_up_process()
     return clients
 
 

@@ -22,7 +22,7 @@ from bench.result import Result
 from bench.turns import in_turns
 from bench.wires import End, bare_tunnel, megabits, round_trip_ms
 from dmsweb.testbed import site as machines
-from dmsweb.testbed.state import loaded
+from dmsweb.testbed.state import require_running_testbed
 from workers.executors.base import LABEL
 
 THROUGHPUT_BAR, FIREWALL_BAR, ROUTER_BAR_MB = 0.75, 1.05, 10.0
@@ -92,9 +92,13 @@ def _traffic(home: Site, other: Site, outer: list[End]) -> list[Result]:
 def run() -> list[Result]:
     """Measure each figure and its floor in turns; return medians."""
     with sites(3, docker=True) as (home, guarded, unguarded):
-        plans = loaded(Path(home.home).parents[1]).plan.sites
+        plans = require_running_testbed(Path(home.home).parents[1]).plan.sites
         machines.kill(plans[2])
-        machines.start(plans[2], engines=True, more={**machines.network("https", ""), "DMS_FIREWALL": "off"})
+        machines.start(
+            plans[2],
+            engines=True,
+            more={**machines.build_transport_settings("https", ""), "DMS_FIREWALL": "off"},
+        )
         _start_s(home, home, guarded)  # builds the images
         _start_s(home, unguarded)
         guest = {"guarded": partial(_start_s, home, guarded), "open": partial(_start_s, home, unguarded)}

@@ -21,7 +21,7 @@ from bench.result import Result
 from bench.site import BenchSite
 from bench.turns import in_turns
 from capabilities.rules.version import is_version_at_least
-from dmsweb.launch.assets import assets
+from dmsweb.launch.assets import update_static_assets
 from dmsweb.testbed.release import unpack
 
 LAST_RELEASE = "037e08d"
@@ -35,7 +35,7 @@ def run() -> list[Result]:
     """Measure both in turns; the floor is the release."""
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as name:
         folder = Path(name)
-        assets(lambda text: print(text, file=sys.stderr))
+        update_static_assets(lambda text: print(text, file=sys.stderr))
         unpack(os.environ.get("DMS_BENCH_RELEASE", LAST_RELEASE), folder / "code")
         # Its `up` installs its own browser libraries, and would write them through this link into ours.
         (folder / "code" / "static" / "vendor").unlink()

@@ -20,8 +20,8 @@ from pathlib import Path
 from bench.result import Result
 from bench.site import BenchSite
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.results import Results, Wanted
-from dmsweb.cli.files.upload import upload
+from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
+from dmsweb.cli.files.upload import upload_path
 from dmsweb.home import Home
 
 LARGE_BYTES, SMALL_FILES, SMALL_BYTES, FOLDERS = 1 << 30, 100_000, 1_000, 1_000
@@ -43,7 +43,7 @@ def measured(site: BenchSite, folder: Path) -> list[Result]:
             make(source)
             floors.append(_seconds(partial(_tar, source, folder / "copy")))
             shutil.rmtree(folder / "copy")
-            ups.append(_seconds(partial(upload, session, source, source.name)))
+            ups.append(_seconds(partial(upload_path, session, source, source.name)))
             if number < ROUNDS - 1:
                 shutil.rmtree(source)
         backs = _results(site, session, source, folder / "back")
@@ -111,7 +111,7 @@ def _results(site: BenchSite, session: Session, source: Path, target: Path) -> l
     found = []
     for _ in range(ROUNDS):
         shutil.rmtree(target)
-        results = Results(session, [Wanted("/work", target)])
-        found.append(_seconds(partial(results.bring, "bench", row["id"])))
+        results = ResultsDownloader(session, [ResultMapping("/work", target)])
+        found.append(_seconds(partial(results.download, "bench", row["id"])))
     shutil.rmtree(target)
     return found

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from deployments.access.subnet.rules.wire import MTU
-from dmsweb.testbed.shell import PATH, run
+from dmsweb.testbed.shell import PATH, run_program
 
 SECONDS, ECHOES = 4, 500
 PORT, TUNNEL_PORT = "5201", "51999"
@@ -56,32 +56,37 @@ def megabits(sender: End, receiver: End) -> float:
     """Return the Mbit/s of one TCP connection."""
     with receiver.running("iperf3", "--server", "--port", PORT, "--forceflush"):
         options = ("--port", PORT, "--time", str(SECONDS), "--omit", "1", "--connect-timeout", "10000")
-        said = run(*sender.command("iperf3", "--client", receiver.address, *options, "--json"))
+        said = run_program(*sender.command("iperf3", "--client", receiver.address, *options, "--json"))
     return float(json.loads(said)["end"]["sum_received"]["bits_per_second"]) / 1e6
 
 
 def round_trip_ms(sender: End, receiver: End) -> float:
     """Return the median round trip of a small datagram."""
     with receiver.running(sys.executable, "-c", ECHO):
-        said = run(*sender.command(sys.executable, "-c", ASK, receiver.address))
+        said = run_program(*sender.command(sys.executable, "-c", ASK, receiver.address))
     return 1000 * statistics.median(map(float, said.split()))
 
 
 @contextmanager
 def bare_tunnel(one: End, other: End) -> Iterator[tuple[End, End]]:
     """Join two machines by WireGuard with the routers' program and MTU; give both ends of the tunnel."""
-    keys = [run("wg", "genkey") for _ in range(2)]
+    keys = [run_program("wg", "genkey") for _ in range(2)]
     inner = End(one.netns, "10.215.255.1"), End(other.netns, "10.215.255.2")
     with ExitStack() as stack:
         for near, far in ((0, 1), (1, 0)):
             end, name = inner[near], f"wg{secrets.token_hex(4)}"
             stack.enter_context(_interface(end, name))
-            peer = ("peer", run("wg", "pubkey", stdin=keys[far]).strip(), "allowed-ips", inner[far].address)
+            peer = (
+                "peer",
+                run_program("wg", "pubkey", stdin=keys[far]).strip(),
+                "allowed-ips",
+                inner[far].address,
+            )
             own = ("listen-port", TUNNEL_PORT, "private-key", "/dev/stdin")
             endpoint = ("endpoint", f"{(one, other)[far].address}:{TUNNEL_PORT}")
-            run(*end.command("wg", "set", name, *own, *peer, *endpoint), stdin=keys[near])
-            run(*end.command("ip", "addr", "add", f"{end.address}/30", "dev", name))
-            run(*end.command("ip", "link", "set", name, "mtu", str(MTU), "up"))
+            run_program(*end.command("wg", "set", name, *own, *peer, *endpoint), stdin=keys[near])
+            run_program(*end.command("ip", "addr", "add", f"{end.address}/30", "dev", name))
+            run_program(*end.command("ip", "link", "set", name, "mtu", str(MTU), "up"))
         yield inner
 
 

@@ -15,8 +15,8 @@ from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT))
-from dmsweb.manual.contents import CONTENTS, chapters  # noqa: E402 - found only now
-from dmsweb.manual.pages import anchor_of  # noqa: E402
+from dmsweb.manual.contents import CONTENTS, load_chapters  # noqa: E402 - found only now
+from dmsweb.manual.pages import format_heading_anchor  # noqa: E402
 
 LINK_TO_SOURCE = re.compile(r"\[([^\]]+)\]\(\.\./([^)]+)\)")
 CODE_OR_ESCAPE = re.compile(r"`[^`\n]+`|\\([<$])")
@@ -27,9 +27,9 @@ def on_config(config: MkDocsConfig) -> None:
     config.nav = [
         {"Overview": "index.md"},
         {"Contents": f"{CONTENTS}.md"},
-        *({one.title: [{page.title: f"{page.name}.md"} for page in one.entries]} for one in chapters()),
+        *({one.title: [{page.title: f"{page.name}.md"} for page in one.entries]} for one in load_chapters()),
     ]
-    config.mdx_configs["toc"] = {"slugify": lambda title, _separator: anchor_of(title)}
+    config.mdx_configs["toc"] = {"slugify": lambda title, _separator: format_heading_anchor(title)}
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:

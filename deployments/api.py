@@ -373,7 +373,7 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
             record_owner_view(get_caller_identity(self.request), deployment)
         return deployment
 
-    def identify_created_row(self, members: RequestFields, result: RequestFields) -> tuple[str, bool]:
+    def identify_created_row(self, fields: RequestFields, result: RequestFields) -> tuple[str, bool]:
         """Return the id of the new deployment."""
         return result["ensemble_id"], True
 

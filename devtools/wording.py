@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 
 from capabilities.rules.product import ROOT
-from dmsweb.launch.bytecode import ROOMS
+from dmsweb.launch.bytecode import PACKAGES
 
 # Docstrings, comments and help texts with one of these first words leave out what they are about.
 HEADLESS = re.compile(
@@ -26,7 +26,7 @@ def main() -> None:
     """Exit with the list of faults, if there are any."""
     files = (
         path
-        for room in (*ROOMS, "devtools")
+        for room in (*PACKAGES, "devtools")
         for path in (ROOT / room).rglob("*.py")
         if "migrations" not in path.parts
     )

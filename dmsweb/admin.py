@@ -22,9 +22,9 @@ class Site(admin.AdminSite):
 
     def index(self, request: HttpRequest, extra_context: dict[str, object] | None = None) -> TemplateResponse:
         """Show the machines with what they offer, what runs, and the way to everything else."""
-        from dmsweb.pages.admin import overview
+        from dmsweb.pages.admin import build_admin_index_context
 
-        return super().index(request, overview(request) | (extra_context or {}))
+        return super().index(request, build_admin_index_context(request) | (extra_context or {}))
 
     def login(self, request: HttpRequest, extra_context: dict[str, object] | None = None) -> HttpResponse:
         """Lead to the dashboard's login. The admin's own has neither second factors nor limits."""

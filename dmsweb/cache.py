@@ -62,39 +62,39 @@ class SiteCache(RedisCache):
         self._address = server
         self._copy = LocMemCache(server, params | {"OPTIONS": {"MAX_ENTRIES": IN_MEMORY_MAX}})
 
-    def _ask(self, shared: Callable[[], Result], alone: Callable[[], Result]) -> Result:
-        """Return the result of `shared`, or that of `alone` if Redis is away or refuses."""
+    def _call_with_fallback(self, shared: Callable[[], Result], fallback: Callable[[], Result]) -> Result:
+        """Return the result of `shared`, or that of `fallback` if Redis is away or refuses."""
         until = self._away_until.get(self._address)
         if until is not None:
             if time.monotonic() < until:
-                return alone()
+                return fallback()
             self._away_until[self._address] = time.monotonic() + NUMBERS.cache_retry_s
         try:
             result = shared()
-        except (redis.RedisError, OSError) as fault:
+        except (redis.RedisError, OSError) as error:
             if until is None:
-                logger.warning("limits count for each process until Redis answers again: %s", fault)
+                logger.warning("limits count for each process until Redis answers again: %s", error)
             self._away_until[self._address] = time.monotonic() + NUMBERS.cache_retry_s
-            return alone()
+            return fallback()
         if until is not None:
             self._away_until.pop(self._address, None)
         return result
 
     def _read(self, method: Callable[..., Result], *arguments: object) -> Result:
-        alone: Callable[..., Result] = getattr(self._copy, method.__name__)
-        return self._ask(lambda: method(*arguments), lambda: alone(*arguments))
+        fallback: Callable[..., Result] = getattr(self._copy, method.__name__)
+        return self._call_with_fallback(lambda: method(*arguments), lambda: fallback(*arguments))
 
     def _write(self, method: Callable[..., Result], *arguments: object) -> Result:
-        alone: Result = getattr(self._copy, method.__name__)(*arguments)
-        return self._ask(lambda: method(*arguments), lambda: alone)
+        fallback: Result = getattr(self._copy, method.__name__)(*arguments)
+        return self._call_with_fallback(lambda: method(*arguments), lambda: fallback)
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        found = self._read(super().get, key, default, version)
-        return default if found is None else found
+        value = self._read(super().get, key, default, version)
+        return default if value is None else value
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
-        found = self._read(super().get_many, list(keys), version)
-        return {key: value for key, value in found.items() if value is not None}
+        values = self._read(super().get_many, list(keys), version)
+        return {key: value for key, value in values.items() if value is not None}
 
     def has_key(self, key: str, version: int | None = None) -> bool:
         return self._read(super().has_key, key, version)
@@ -102,7 +102,7 @@ class SiteCache(RedisCache):
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         add = super().add
         # The copy gets only what was added: a lock that another process holds must not stay in it.
-        added = self._ask(lambda: add(key, value, timeout, version), lambda: None)
+        added = self._call_with_fallback(lambda: add(key, value, timeout, version), lambda: None)
         if added is False:
             return False
         return self._copy.add(key, value, timeout, version) or bool(added)

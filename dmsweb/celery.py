@@ -14,7 +14,7 @@ from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
 from dmsweb.home import Home
-from dmsweb.launch import shared
+from dmsweb.launch import site_addresses
 from workers.runtime.queues import SITE_QUEUES
 from workers.runtime.schedule import BEAT_SCHEDULE
 
@@ -93,23 +93,23 @@ app.set_default()
 
 
 @app.on_configure.connect
-def site_find(**_: Any) -> None:
+def load_site_addresses(**_: Any) -> None:
     """In the home of a worker node, give the command `celery` the addresses of the site that the node has joined."""
     if not settings.configured:
-        os.environ.update(shared.missing(Home.from_environment()))
+        os.environ.update(site_addresses.load_unset_variables(Home.from_environment()))
 
 
 @celeryd_init.connect
-def worker_starts(options: dict[str, object], **_: Any) -> None:
+def on_worker_init(options: dict[str, object], **_: Any) -> None:
     """Make this process a worker of the home's node, or end it with one line that says what is missing."""
-    from dmsweb.setup.worker import worker_prepare
+    from dmsweb.setup.worker import prepare_worker
 
-    worker_prepare(app, options)
+    prepare_worker(app, options)
 
 
 @beat_init.connect
-def beat_starts(**_: Any) -> None:
+def on_beat_init(**_: Any) -> None:
     """Make this process the beat of the home's site, or end it with one line that says what is missing."""
-    from dmsweb.setup.entering import beat_enter
+    from dmsweb.setup.registration import register_beat_process
 
-    beat_enter()
+    register_beat_process()

@@ -38,7 +38,7 @@ def env_int(name: str, default: int) -> int:
         raise ValueError(f"{name}={text!r} is not an integer") from None
 
 
-def tls_self() -> bool:
+def is_tls_self_signed() -> bool:
     """Say whether the site listens with a certificate that it creates itself (DMS_TLS=self)."""
     text = env_text("DMS_TLS").lower()
     if text not in ("", "self"):

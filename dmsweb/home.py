@@ -38,7 +38,7 @@ class Home:
         return cls(Path(os.environ.get("DMS_HOME") or Path.home() / ".dms").expanduser().absolute())
 
     @property
-    def of_service(self) -> bool:
+    def is_service_home(self) -> bool:
         """Whether this is the home of the systemd service."""
         return self.root == SERVICE
 
@@ -47,32 +47,32 @@ class Home:
         for folder in ("", *FOLDERS):
             path = self.root / folder
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
-            _narrow(path)
+            _restrict_to_owner(path)
 
-    def narrow(self) -> None:
+    def restrict_permissions(self) -> None:
         """Remove the access of other users to files that earlier releases, or programs with another umask, left open.
 
         The virtual environment and static files may also be in the home. The mode of the home itself protects them.
         """
-        theirs = {self.path(*parts) for parts in WORKLOADS}
+        workload_folders = {self.path(*parts) for parts in WORKLOADS}
         waiting = [self.root]
         while waiting:
             folder = waiting.pop()
             with suppress(OSError), os.scandir(folder) as entries:
                 for entry in entries:
                     path = Path(entry.path)
-                    if folder in theirs and not entry.is_dir(follow_symlinks=False):
+                    if folder in workload_folders and not entry.is_dir(follow_symlinks=False):
                         continue
-                    _narrow(path)
+                    _restrict_to_owner(path)
                     ours = folder != self.root or entry.name in (*FOLDERS, "tls")
-                    if ours and folder not in theirs and entry.is_dir(follow_symlinks=False):
+                    if ours and folder not in workload_folders and entry.is_dir(follow_symlinks=False):
                         waiting.append(path)
 
     def path(self, *parts: str) -> Path:
         """Return a path below the home."""
         return self.root.joinpath(*parts)
 
-    def socket(self, name: str) -> Path:
+    def get_socket_path(self, name: str) -> Path:
         """Return the path of the socket `name`: in run/, or in a short private folder if that path is too long."""
         path = self.root / "run" / name
         if len(os.fsencode(path)) <= SOCKET_PATH_MAX:
@@ -80,30 +80,30 @@ class Home:
         digest = hashlib.sha256(os.fsencode(self.root)).hexdigest()[:16]
         folder = Path(tempfile.gettempdir()) / f"dms-{os.getuid()}-{digest}"
         folder.mkdir(mode=0o700, exist_ok=True)
-        found = folder.lstat()
-        if found.st_uid != os.getuid() or not stat.S_ISDIR(found.st_mode):
+        status = folder.lstat()
+        if status.st_uid != os.getuid() or not stat.S_ISDIR(status.st_mode):
             raise PermissionError(
                 f"{folder} belongs to somebody else; remove it or choose a shorter DMS_HOME"
             )
-        _narrow(folder)
+        _restrict_to_owner(folder)
         return folder / name
 
     @property
-    def network_later(self) -> Path:
+    def network_on_demand_file(self) -> Path:
         """The file that says that the libp2p host starts on demand."""
         return self.path("run", "network.later")
 
     @property
-    def network_needed(self) -> Path:
+    def network_needed_file(self) -> Path:
         """The file that demands the libp2p host of a site that was alone until now."""
         return self.path("run", "network.needed")
 
     @property
-    def absent_until(self) -> Path:
+    def absent_until_file(self) -> Path:
         """The file with the time until which the site may be away, because it is upgraded."""
         return self.path("run", "absent.until")
 
-    def secret(self, name: str, size: int = 48) -> str:
+    def get_or_create_secret(self, name: str, size: int = 48) -> str:
         """Return the secret `name`, which is created at its first use and readable only by its owner."""
         path = self.root / "secrets" / name
         try:
@@ -113,12 +113,12 @@ class Home:
             write_private(path, text)
             return path.read_text().strip()
 
-    def passphrase(self) -> str:
+    def get_passphrase(self) -> str:
         """Return the keystore's passphrase: DMS_PASSPHRASE, or a random one that the home keeps."""
-        return os.environ.get("DMS_PASSPHRASE") or self.secret("passphrase")
+        return os.environ.get("DMS_PASSPHRASE") or self.get_or_create_secret("passphrase")
 
 
-def _narrow(path: Path) -> None:
+def _restrict_to_owner(path: Path) -> None:
     """Remove the access of others to a file or folder.
 
     Links, missing files and those of other users stay as they are.

@@ -14,7 +14,7 @@ from django.shortcuts import render
 
 from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Refusal
-from dmsweb.api.problems import answer
+from dmsweb.api.problems import build_problem_response
 from node.logger.rules.context import REQUEST_ID, bind_log_ids
 
 HEADER = "X-Request-ID"
@@ -28,11 +28,11 @@ class RequestIdMiddleware:
 
     def __call__(self, request: HttpRequest) -> HttpResponse:
         """Answer the request with its id in a header. An unsuitable id from the client is replaced."""
-        given = request.headers.get(HEADER, "")
-        chosen = given if REQUEST_ID.fullmatch(given) else uuid.uuid4().hex
-        with bind_log_ids(request=chosen):
+        client_id = request.headers.get(HEADER, "")
+        request_id = client_id if REQUEST_ID.fullmatch(client_id) else uuid.uuid4().hex
+        with bind_log_ids(request=request_id):
             response = self.get_response(request)
-        response.headers[HEADER] = chosen
+        response.headers[HEADER] = request_id
         return response
 
 
@@ -101,5 +101,5 @@ class RefusedMiddleware:
         if refusal is None:
             return None
         if not request.accepts("text/html"):
-            return answer(refusal)
+            return build_problem_response(refusal)
         return render(request, "refused.html", {"refusal": refusal}, status=refusal.status)

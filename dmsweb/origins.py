@@ -28,7 +28,7 @@ class Origin(NamedTuple):
     port: int
 
 
-def origin_of(url: str) -> Origin | None:
+def parse_origin(url: str) -> Origin | None:
     """Return the origin of an address, or None if it is not a web address."""
     try:
         parts = urlsplit(url)
@@ -40,25 +40,25 @@ def origin_of(url: str) -> Origin | None:
     return Origin(parts.scheme, parts.hostname, PORTS[parts.scheme] if port is None else port)
 
 
-def own_origins(host: str, *, secure: bool) -> set[Origin]:
+def list_own_origins(host: str, *, secure: bool) -> set[Origin]:
     """Return the site's origins for a request to `host`: that host, and the addresses that the site announces.
 
     The host of a request counts only if it is an allowed host (DMS_ALLOWED_HOSTS).
     """
-    told = (settings.DMS_PUBLIC_URL, *os.environ.get("DMS_ADVERTISE", "").split(","))
-    found = {origin for address in told if (origin := origin_of(address.strip())) is not None}
+    advertised = (settings.DMS_PUBLIC_URL, *os.environ.get("DMS_ADVERTISE", "").split(","))
+    origins = {origin for address in advertised if (origin := parse_origin(address.strip())) is not None}
     name, _ = split_domain_port(host)
     if not name or not validate_host(name, settings.ALLOWED_HOSTS):
-        return found
-    asked = origin_of(f"{'https' if secure else 'http'}://{host}")
-    if asked is None:
-        return found
+        return origins
+    requested = parse_origin(f"{'https' if secure else 'http'}://{host}")
+    if requested is None:
+        return origins
     # The command line on this machine bypasses the proxy, but still names https as its origin.
-    schemes = tuple(PORTS) if asked.host in LOOPBACK else (asked.scheme,)
-    return found | {asked._replace(scheme=scheme) for scheme in schemes}
+    schemes = tuple(PORTS) if requested.host in LOOPBACK else (requested.scheme,)
+    return origins | {requested._replace(scheme=scheme) for scheme in schemes}
 
 
-class OwnPages:
+class SameOriginMiddleware:
     """ASGI middleware that refuses WebSockets from pages of other origins, which browsers would allow."""
 
     def __init__(self, application: Asgi) -> None:
@@ -67,6 +67,6 @@ class OwnPages:
     async def __call__(self, scope: Mapping[str, Any], receive: Any, send: Any) -> None:
         """Pass on handshakes from the site's own pages, and refuse all others."""
         headers = {name: value.decode("latin-1") for name, value in scope["headers"]}
-        origin = origin_of(headers.get(b"origin", ""))
-        own = own_origins(headers.get(b"host", ""), secure=scope.get("scheme") in ("wss", "https"))
+        origin = parse_origin(headers.get(b"origin", ""))
+        own = list_own_origins(headers.get(b"host", ""), secure=scope.get("scheme") in ("wss", "https"))
         await (self._application if origin in own else WebsocketDenier())(scope, receive, send)

@@ -14,23 +14,23 @@ from urllib.parse import urlsplit
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import INSTALLED, ROOT
 from capabilities.rules.version import get_release_version
-from dmsweb.accounts.openid.rules.groups import group_rules
-from dmsweb.database.address import DatabaseAddress, listed
-from dmsweb.database.record import client_name, refuse_another
-from dmsweb.env import env_bool, env_int, env_list, env_text, tls_self
+from dmsweb.accounts.openid.rules.groups import parse_group_rules
+from dmsweb.database.address import DatabaseAddress, format_libpq_servers
+from dmsweb.database.record import build_client_name_option, require_no_postgresql_record
+from dmsweb.env import env_bool, env_int, env_list, env_text, is_tls_self_signed
 from dmsweb.home import Home
-from dmsweb.launch import shared
-from dmsweb.launch.broker import broker_url
-from dmsweb.launch.environment import place
+from dmsweb.launch import site_addresses
+from dmsweb.launch.broker import build_embedded_broker_url
+from dmsweb.launch.environment import get_generated_files_root
 
 BASE_DIR = ROOT
 DMS_HOME = Home.from_environment()
 DMS_HOME.create()
 # A host that has joined got the site's variables. Commands that open the database need them, too.
-os.environ.update(shared.of_host(DMS_HOME))
+os.environ.update(site_addresses.load_unset_host_variables(DMS_HOME))
 
 DEBUG = env_bool("DMS_DEBUG", False)
-SECRET_KEY = env_text("DMS_SECRET_KEY") or DMS_HOME.secret("django")
+SECRET_KEY = env_text("DMS_SECRET_KEY") or DMS_HOME.get_or_create_secret("django")
 DMS_PUBLIC_URL = env_text("DMS_PUBLIC_URL").rstrip("/")
 DMS_PORT = env_int("DMS_PORT", 8765)
 # Services have names below this domain, such as notebook.apps.example.org.
@@ -47,7 +47,7 @@ ALLOWED_HOSTS = [
 CSRF_TRUSTED_ORIGINS = [f"{_public.scheme}://{_public.netloc}"] if _public.netloc else []
 HTTPS = _public.scheme == "https"
 # A certificate that the site created is not a public one. As browsers warn about it, the site does not enforce https.
-DMS_TLS_SELF = tls_self()
+DMS_TLS_SELF = is_tls_self_signed()
 SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https") if HTTPS else None
 SESSION_COOKIE_SECURE = CSRF_COOKIE_SECURE = HTTPS or DMS_TLS_SELF
 SECURE_SSL_REDIRECT = HTTPS
@@ -171,7 +171,7 @@ SOCIALACCOUNT_ADAPTER = "dmsweb.accounts.login.adapters.SocialAdapter"
 # An identity provider (OpenID Connect): docs/people.md has the variables DMS_OIDC_*.
 _issuer = env_text("DMS_OIDC_ISSUER")
 OIDC_NAME = env_text("DMS_OIDC_NAME", "single sign-on") if _issuer else ""
-OIDC_GROUPS = group_rules(env_text("DMS_OIDC_GROUPS"))
+OIDC_GROUPS = parse_group_rules(env_text("DMS_OIDC_GROUPS"))
 OIDC_GROUPS_CLAIM = env_text("DMS_OIDC_GROUPS_CLAIM", "groups")
 OIDC_OMITS_EMPTY_GROUPS = env_bool("DMS_OIDC_OMITS_EMPTY_GROUPS", False)
 SOCIALACCOUNT_PROVIDERS = {
@@ -208,17 +208,17 @@ LOGIN_REDIRECT_URL = "/"
 LOGOUT_REDIRECT_URL = "/login/"
 
 
-def _databases() -> dict[str, dict[str, Any]]:
+def _build_databases() -> dict[str, dict[str, Any]]:
     url = env_text("DATABASE_URL")
     if not url:
-        refuse_another(DMS_HOME)
+        require_no_postgresql_record(DMS_HOME)
         return {
-            "default": _sqlite("dms.sqlite3"),
+            "default": _build_sqlite_settings("dms.sqlite3"),
             # Every envelope writes a nonce. In a separate file these writes never wait for others.
-            "nonces": _sqlite("nonces.sqlite3"),
+            "nonces": _build_sqlite_settings("nonces.sqlite3"),
         }
     address = DatabaseAddress.parse(url)
-    servers = listed(address.servers)
+    servers = format_libpq_servers(address.servers)
     return {
         "default": {
             "ENGINE": "dmsweb.database.postgresql",
@@ -230,12 +230,16 @@ def _databases() -> dict[str, dict[str, Any]]:
             "CONN_MAX_AGE": 60,
             "CONN_HEALTH_CHECKS": True,
             # options of libpq, such as sslmode=verify-full and sslrootcert=/etc/ssl/db.pem
-            "OPTIONS": {**address.defaults(), **client_name(DMS_HOME), **address.options},
+            "OPTIONS": {
+                **address.build_default_options(),
+                **build_client_name_option(DMS_HOME),
+                **address.options,
+            },
         }
     }
 
 
-def _sqlite(name: str) -> dict[str, Any]:
+def _build_sqlite_settings(name: str) -> dict[str, Any]:
     return {
         "ENGINE": "dmsweb.database.sqlite",
         "NAME": DMS_HOME.path("db", name),
@@ -249,11 +253,11 @@ def _sqlite(name: str) -> dict[str, Any]:
     }
 
 
-DATABASES = _databases()
+DATABASES = _build_databases()
 DATABASE_ROUTERS = ["dmsweb.database.router.NonceRouter"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 
-REDIS_URL = env_text("REDIS_URL") or broker_url(DMS_HOME)
+REDIS_URL = env_text("REDIS_URL") or build_embedded_broker_url(DMS_HOME)
 CHANNEL_LAYERS = {
     "default": {
         "BACKEND": "dmsweb.sockets.layer.ChannelLayer",
@@ -294,7 +298,7 @@ TIME_ZONE = "UTC"
 
 STATIC_URL = "/static/"
 # If the checkout is read-only, the launcher stores generated files in the home.
-BUILT = place(BASE_DIR)
+BUILT = get_generated_files_root(BASE_DIR)
 # An installed package has only the collected files.
 STATICFILES_DIRS = (
     [] if INSTALLED else [BASE_DIR / "static", *([BUILT / "static"] if BUILT != BASE_DIR else [])]

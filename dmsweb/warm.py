@@ -7,7 +7,7 @@ from django.urls import get_resolver
 from capabilities.config.garbage_collection import pause_gc_while_loading
 
 
-def warm() -> None:
+def warm_up_process() -> None:
     """Load all routes and views, so that the first request need not, and exclude them from garbage collection.
 
     A full collection checks all objects. Some hundred thousand of them belong to libraries and are never freed, and

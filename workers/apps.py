@@ -38,7 +38,7 @@ class WorkersConfig(AppConfig):
         from workers.transport.libp2p import Libp2pTransport
         from workers.transport.local import LocalTransport
 
-        libp2p = Libp2pTransport(settings.DMS_HOME.socket(SOCKET))
+        libp2p = Libp2pTransport(settings.DMS_HOME.get_socket_path(SOCKET))
         NODE.transports = {"local": LocalTransport(), "https": HttpsTransport(), "libp2p": libp2p}
         NODE.network = libp2p
         NODE.probe = MachineProbe(settings.DMS_HOME.path("work"), has_onboarded_gpus)

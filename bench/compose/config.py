@@ -22,7 +22,7 @@ from deployments.spec.ensemble import units
 from deployments.spec.ensemble.fields.field_types import SIZES
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.translate import Translation, translate_compose
-from dmsweb.cli.files.compose import contents, lister, reader
+from dmsweb.cli.files.compose import make_bytes_reader, make_folder_lister, make_text_reader
 from dmsweb.cli.files.uploads import Uploads
 
 TIMEOUT_S, MEMORY_BYTES = 30, 1 << 30
@@ -159,9 +159,9 @@ def _translated(texts: Sequence[str], folder: Path) -> Translation:
         more=[(f"file {number}", text) for number, text in enumerate(texts[1:], 2)],
         project=folder.name,
         environ={"PATH": os.defpath, "HOME": "~"},
-        files=lambda name: reader(folder)(name) if beside.holds(name) else None,
-        contents=lambda name: contents(folder)(name) if beside.holds(name) else None,
-        folders=lambda name: lister(folder)(name) if beside.holds(name) else (),
+        files=lambda name: make_text_reader(folder)(name) if beside.holds(name) else None,
+        contents=lambda name: make_bytes_reader(folder)(name) if beside.holds(name) else None,
+        folders=lambda name: make_folder_lister(folder)(name) if beside.holds(name) else (),
         beside=beside,
         profiles=frozenset("*"),
     )

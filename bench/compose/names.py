@@ -9,7 +9,7 @@ from deployments.spec.translate.notes import ComposeSection, TranslationNotes
 from deployments.spec.translate.ports import read_ports
 from deployments.spec.translate.project.reader import ProjectReader
 from deployments.spec.translate.project.variables import DOTENV, load_project_variables
-from dmsweb.cli.files.compose import contents, converted
+from dmsweb.cli.files.compose import make_bytes_reader, translate_compose_files
 
 PATTERNS = ("compose.y*ml", "docker-compose.y*ml")
 
@@ -21,7 +21,7 @@ def files(folder: Path) -> list[Path]:
 
 def images(file: Path) -> dict[str, set[int]]:
     """Return the images of a file, those of all its profiles, with the ports that they must answer on."""
-    done = converted([str(file)], file.parent, profiles=["*"])
+    done = translate_compose_files([str(file)], file.parent, profiles=["*"])
     if done.ensemble is None:
         print(f"{file}: {done.errors[0].message}")
         return {}
@@ -38,7 +38,7 @@ def images(file: Path) -> dict[str, set[int]]:
 
 def published(file: Path) -> dict[str, tuple[str, int, str]]:
     """Return the ports that a file publishes, as it names them: {"127.0.0.1:8080": (address, port, protocol)}."""
-    notes, beside = TranslationNotes(), contents(file.parent)
+    notes, beside = TranslationNotes(), make_bytes_reader(file.parent)
     dotenv = beside(DOTENV)
     environ = load_project_variables([] if dotenv is None else [(DOTENV, dotenv)], os.environ, notes)
     model = ProjectReader(notes, beside).read_project([("", file.read_bytes())], environ)

@@ -44,7 +44,7 @@ def get_keystore_path(name: str = KEY_NAME) -> Path:
 
 def read_keystore_passphrase() -> str:
     """Return the keystore's passphrase: DMS_PASSPHRASE, or the one that was created at the first start."""
-    text: str = settings.DMS_HOME.passphrase()
+    text: str = settings.DMS_HOME.get_passphrase()
     return text
 
 
@@ -103,7 +103,7 @@ def load_node_signer() -> Signer:
 def load_signer(name: str) -> Signer:
     """Return the signer for the key `name` of the keystore. Raises KeystoreError."""
     return agent.open_agent_signer(
-        settings.DMS_HOME.socket, get_keystore_path(name), read_keystore_passphrase()
+        settings.DMS_HOME.get_socket_path, get_keystore_path(name), read_keystore_passphrase()
     )
 
 
@@ -139,7 +139,7 @@ def unseal_secret(sealed: bytes, purpose: bytes = PURPOSE) -> bytes:
 
 
 def _derive_site_key() -> bytes:
-    text: str = settings.DMS_HOME.secret("site")
+    text: str = settings.DMS_HOME.get_or_create_secret("site")
     return hashlib.sha256(text.encode()).digest()
 
 

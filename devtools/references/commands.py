@@ -11,7 +11,7 @@ import click
 
 from devtools.references.tables import table
 from dmsweb.cli.help.table import ALIASES
-from dmsweb.cli.help.text import chapters, contexts_below, options_of
+from dmsweb.cli.help.text import group_command_options, group_commands_by_chapter, iter_subcommand_contexts
 from dmsweb.cli.main import cli
 
 INTRODUCTION = """\
@@ -30,7 +30,7 @@ def commands_page() -> str:
     root = click.Context(cli, info_name="./dms")
     common = [record for one in cli.params if (record := one.get_help_record(root))]
     blocks, seen = [INTRODUCTION, _table("option", common)], dict[click.Command, str]()
-    for title, contexts in chapters(root).items():
+    for title, contexts in group_commands_by_chapter(root).items():
         blocks.append(f"## {title}")
         for context in sorted(contexts, key=lambda one: one.info_name == "compose"):
             blocks += _command(context, "###", seen)
@@ -49,10 +49,10 @@ def _command(context: click.Context, heading: str, seen: dict[click.Command, str
     if not isinstance(command, click.Group):
         yield "    " + " ".join([path, *command.collect_usage_pieces(context)])
     yield from _paragraphs(command.help or "")
-    for title, rows in options_of(context).items():
+    for title, rows in group_command_options(context).items():
         yield _table("option" if title == "Options" else title.lower(), rows)
     yield from _paragraphs(command.epilog or "")
-    for below in contexts_below(context):
+    for below in iter_subcommand_contexts(context):
         yield from _command(below, "####", seen)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import groupby
 
 from devtools.references.tables import page, table
-from dmsweb.launch.doctor.upgrade import steps
+from dmsweb.launch.doctor.upgrade import load_upgrade_steps
 
 INTRODUCTION = """\
 # Steps of an upgrade
@@ -18,7 +18,7 @@ it applies to your site. Judge the others yourself. [Upgrade](upgrade.md) has th
 def upgrade_page() -> str:
     """Return the page in Markdown."""
     blocks = [INTRODUCTION]
-    for release, group in groupby(steps(), key=lambda step: step.release):
+    for release, group in groupby(load_upgrade_steps(), key=lambda step: step.release):
         rows = [(step.have, step.do, "yes" if step.sign else "no") for step in group]
         blocks += [f"## From release {release}", table(("if you have", "do this", "doctor knows"), rows)]
     return page(*blocks)

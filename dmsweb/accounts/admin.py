@@ -159,8 +159,8 @@ class ApiTokenAdmin(ReadOnlyAdmin):
     def revoke(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
         """End the chosen tokens."""
         for token in rows.filter(revoked_at=None).select_related("user"):
-            asked = {"Key": token.token_key, "User": token.user.get_username()}
-            invoke_and_report(request, "/dms/token/revoke", asked, str(token), "is revoked")
+            payload = {"Key": token.token_key, "User": token.user.get_username()}
+            invoke_and_report(request, "/dms/token/revoke", payload, str(token), "is revoked")
 
 
 @admin.register(Role)

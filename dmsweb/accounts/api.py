@@ -12,7 +12,7 @@ from rest_framework import serializers, viewsets
 
 from dmsweb.accounts.messages import ListedAccount
 from dmsweb.accounts.models import User
-from dmsweb.accounts.services import user_get, users
+from dmsweb.accounts.services import get_user_by_name, list_accounts
 from node.actors.rules.message import Message
 from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
 
@@ -36,7 +36,7 @@ class PersonSerializer(serializers.ModelSerializer[User]):
 
     @cached_property
     def _accounts(self) -> dict[str, ListedAccount]:
-        return {row["name"]: ListedAccount.model_validate(row) for row in users()}
+        return {row["name"]: ListedAccount.model_validate(row) for row in list_accounts()}
 
     def get_did(self, user: User) -> str:
         return self._accounts[user.username].did
@@ -88,20 +88,20 @@ class PersonViewSet(Verbs, viewsets.ReadOnlyModelViewSet[User]):
 
     def get_object(self) -> User:
         """Return the account of the address."""
-        return user_get(self.key)
+        return get_user_by_name(self.key)
 
-    def identify_created_row(self, members: RequestFields, result: RequestFields) -> tuple[str, bool]:
+    def identify_created_row(self, fields: RequestFields, result: RequestFields) -> tuple[str, bool]:
         """Return the name of the new account."""
         return result["name"], True
 
-    def list_behavior_calls(self, members: RequestFields) -> Iterator[tuple[str, RequestFields]]:
+    def list_behavior_calls(self, fields: RequestFields) -> Iterator[tuple[str, RequestFields]]:
         """Yield one behavior for each member of a PATCH."""
         if self.action != "partial_update":
-            yield from super().list_behavior_calls(members)
+            yield from super().list_behavior_calls(fields)
             return
         paths = {
             "role": ROLE,
             "machine_user": MACHINE,
-            "active": ENABLE if members.get("active") else DISABLE,
+            "active": ENABLE if fields.get("active") else DISABLE,
         }
-        yield from ((path, members) for name, path in paths.items() if name in members)
+        yield from ((path, fields) for name, path in paths.items() if name in fields)

@@ -10,10 +10,10 @@ from capabilities.people import services as teams
 from capabilities.people.join_requests import OpenOrganisation
 from capabilities.people.services import OrganisationEntry
 from dmsweb.accounts import messages, roles, services
-from dmsweb.accounts.live import identity_changed
+from dmsweb.accounts.live import announce_identity_change
 from dmsweb.accounts.models import User
-from dmsweb.accounts.roles import role_get
-from dmsweb.accounts.services import user_get
+from dmsweb.accounts.roles import get_role
+from dmsweb.accounts.services import get_user_by_name
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.actors.rules.phrases import ConditionalPhrase
@@ -21,7 +21,7 @@ from node.actors.rules.shapes import Shaped
 from node.cap.ways import list_remaining_access_routes
 
 
-def _role(role: Role) -> messages.RoleEntry:
+def _build_role_entry(role: Role) -> messages.RoleEntry:
     return messages.RoleEntry(
         name=role.name,
         title=role.title,
@@ -31,11 +31,11 @@ def _role(role: Role) -> messages.RoleEntry:
     )
 
 
-def _account(user: User) -> messages.AccountEntry:
+def _build_account_entry(user: User) -> messages.AccountEntry:
     return messages.AccountEntry(
         name=user.username,
         did=user.identity.did,
-        role=roles.role_of(user.identity),
+        role=roles.get_role_name(user.identity),
         admin=user.is_superuser,
         active=user.is_active,
         machine_user=user.machine_user,
@@ -45,7 +45,7 @@ def _account(user: User) -> messages.AccountEntry:
 @behavior("/dms/role/list", request=Empty, response=messages.RoleListResponse)
 def role_list(call: Call, request: Empty) -> messages.RoleListResponse:
     """List the roles with their capabilities."""
-    return messages.RoleListResponse(roles=[_role(role) for role in roles.roles()])
+    return messages.RoleListResponse(roles=[_build_role_entry(role) for role in roles.list_roles()])
 
 
 @behavior(
@@ -57,7 +57,9 @@ def role_list(call: Call, request: Empty) -> messages.RoleListResponse:
 )
 def role_set(call: Call, request: messages.RoleSetRequest) -> messages.RoleEntry:
     """Create a role, or change one. A change applies to its holders at once."""
-    return _role(roles.role_set(request.name, request.capabilities, request.title, by=call.invoker))
+    return _build_role_entry(
+        roles.save_role(request.name, request.capabilities, request.title, by=call.invoker)
+    )
 
 
 @behavior(
@@ -69,7 +71,7 @@ def role_set(call: Call, request: messages.RoleSetRequest) -> messages.RoleEntry
 )
 def role_remove(call: Call, request: messages.RoleNameRequest) -> Empty:
     """Remove a role that nobody has."""
-    roles.role_remove(request.name, by=call.invoker)
+    roles.remove_role(request.name, by=call.invoker)
     return Empty()
 
 
@@ -77,7 +79,7 @@ def role_remove(call: Call, request: messages.RoleNameRequest) -> Empty:
 def user_list(call: Call, request: Empty) -> messages.UserListResponse:
     """List the accounts with their DID, role, teams, last login and limits."""
     return messages.UserListResponse(
-        users=[messages.ListedAccount.model_validate(row) for row in services.users()]
+        users=[messages.ListedAccount.model_validate(row) for row in services.list_accounts()]
     )
 
 
@@ -90,7 +92,7 @@ def user_list(call: Call, request: Empty) -> messages.UserListResponse:
 )
 def user_add(call: Call, request: messages.UserAddRequest) -> messages.AccountEntry:
     """Create an account with a role. The person logs in with a login link."""
-    return _account(services.user_create(request.name, role=request.role, by=call.invoker))
+    return _build_account_entry(services.create_user(request.name, role=request.role, by=call.invoker))
 
 
 @behavior(
@@ -102,15 +104,17 @@ def user_add(call: Call, request: messages.UserAddRequest) -> messages.AccountEn
 )
 def user_role(call: Call, request: messages.UserRoleRequest) -> messages.UserRoleResponse:
     """Give an account another role, which applies at once. Without a role, return the present one."""
-    user = services.user_get(request.name)
-    before, ways = roles.role_of(user.identity), []
+    user = services.get_user_by_name(request.name)
+    former_role, remaining_access = roles.get_role_name(user.identity), []
     if request.role:
-        now = roles.role_assign(user, request.role, by=call.invoker).role
-        if before and call.is_root:
-            ways = list_remaining_access_routes(
-                user.identity.did, roles.paths_of(roles.role_get(before)), roles.paths_of(now)
+        new_role = roles.assign_role(user, request.role, by=call.invoker).role
+        if former_role and call.is_root:
+            remaining_access = list_remaining_access_routes(
+                user.identity.did,
+                roles.list_role_paths(roles.get_role(former_role)),
+                roles.list_role_paths(new_role),
             )
-    return messages.UserRoleResponse(**dict(_account(user)), ways=ways)
+    return messages.UserRoleResponse(**dict(_build_account_entry(user)), ways=remaining_access)
 
 
 @behavior(
@@ -122,7 +126,9 @@ def user_role(call: Call, request: messages.UserRoleRequest) -> messages.UserRol
 )
 def user_machine(call: Call, request: messages.UserMachineRequest) -> messages.AccountEntry:
     """Say as which user of the machines the containers of a person write to folders of a machine."""
-    return _account(services.user_machine_set(services.user_get(request.name), request.machine_user.strip()))
+    return _build_account_entry(
+        services.set_machine_user(services.get_user_by_name(request.name), request.machine_user.strip())
+    )
 
 
 @behavior(
@@ -134,7 +140,9 @@ def user_machine(call: Call, request: messages.UserMachineRequest) -> messages.A
 )
 def user_disable(call: Call, request: messages.UserNameRequest) -> messages.AccountEntry:
     """Disable an account at once: its logins, sockets and tokens end. What it owns stays."""
-    return _account(services.user_switch(services.user_get(request.name), active=False, by=call.invoker))
+    return _build_account_entry(
+        services.set_user_active(services.get_user_by_name(request.name), active=False, by=call.invoker)
+    )
 
 
 @behavior(
@@ -146,7 +154,9 @@ def user_disable(call: Call, request: messages.UserNameRequest) -> messages.Acco
 )
 def user_enable(call: Call, request: messages.UserNameRequest) -> messages.AccountEntry:
     """Enable a disabled account."""
-    return _account(services.user_switch(services.user_get(request.name), active=True, by=call.invoker))
+    return _build_account_entry(
+        services.set_user_active(services.get_user_by_name(request.name), active=True, by=call.invoker)
+    )
 
 
 class TeamListResponse(Message):
@@ -198,13 +208,13 @@ class TeamMemberRequest(Message):
     role: str = Field("viewer", alias="Role", description="The name of a role, or empty.")
 
 
-def _person(call: Call, organisation: Organisation, name: str) -> Identity:
+def _resolve_person(call: Call, organisation: Organisation, name: str) -> Identity:
     """Return the identity of an account. Only people who manage the organisation may look up others than themselves."""
-    own = call.invoker.user
-    if own is not None and name == own.get_username():
+    caller = call.invoker.user
+    if caller is not None and name == caller.get_username():
         return call.invoker
     teams.require_membership_level(call.invoker, organisation)
-    return user_get(name).identity
+    return get_user_by_name(name).identity
 
 
 @behavior("/dms/team/list", request=Empty, response=TeamListResponse)
@@ -259,9 +269,11 @@ def organisation_member(call: Call, request: OrganisationMemberRequest) -> Empty
 
     This also answers the person's request to join: with a level it is accepted, without one declined.
     """
-    who = _person(call, teams.get_visible_organisation(call.invoker, request.organisation), request.user)
-    teams.set_organisation_member(call.invoker, request.organisation, who, request.level)
-    identity_changed(who)
+    person = _resolve_person(
+        call, teams.get_visible_organisation(call.invoker, request.organisation), request.user
+    )
+    teams.set_organisation_member(call.invoker, request.organisation, person, request.level)
+    announce_identity_change(person)
     return Empty()
 
 
@@ -327,7 +339,11 @@ def team_remove(call: Call, request: TeamRequest) -> Empty:
 )
 def team_member(call: Call, request: TeamMemberRequest) -> Empty:
     """Add a member of the organisation to a team with a role, change that role, or remove them from the team."""
-    who = _person(call, teams.get_visible_team(call.invoker, request.team).organisation, request.user)
-    teams.set_team_member(call.invoker, request.team, who, role_get(request.role) if request.role else None)
-    identity_changed(who)
+    person = _resolve_person(
+        call, teams.get_visible_team(call.invoker, request.team).organisation, request.user
+    )
+    teams.set_team_member(
+        call.invoker, request.team, person, get_role(request.role) if request.role else None
+    )
+    announce_identity_change(person)
     return Empty()

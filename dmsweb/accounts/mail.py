@@ -14,31 +14,35 @@ from django.core.mail import EmailMessage
 from django.core.mail.backends.base import BaseEmailBackend
 from django.core.mail.backends.smtp import EmailBackend
 
-from dmsweb.site.values import Values
+from dmsweb.site.values import EffectiveSettings
 
 logger = logging.getLogger(__name__)
-OWN = "dmsweb.accounts.mail.SiteMail"
+SITE_BACKEND = "dmsweb.accounts.mail.SiteMail"
 CONSOLE = "django.core.mail.backends.console.EmailBackend"
 # On this port, servers expect TLS from the first byte and know no STARTTLS.
 TLS_PORT = 465
 
 
-def mails() -> bool:
+def can_send_mail() -> bool:
     """Say whether this site can send e-mail."""
-    return Values().has("mail_host") if settings.EMAIL_BACKEND == OWN else settings.EMAIL_BACKEND != CONSOLE
+    return (
+        EffectiveSettings().has("mail_host")
+        if settings.EMAIL_BACKEND == SITE_BACKEND
+        else settings.EMAIL_BACKEND != CONSOLE
+    )
 
 
-def mail_sender(values: Values) -> str:
+def resolve_mail_sender(values: EffectiveSettings) -> str:
     """Return the sender of the site's mail."""
     return values.text("mail_from") or f"dms@{urlsplit(values.text('address')).hostname or 'localhost'}"
 
 
-def present_sender() -> str:
+def load_current_mail_sender() -> str:
     """Return the sender of the site's mail now; empty if it sends none."""
-    return mail_sender(Values()) if mails() else ""
+    return resolve_mail_sender(EffectiveSettings()) if can_send_mail() else ""
 
 
-def mail_server(values: Values) -> EmailBackend:
+def build_mail_connection(values: EffectiveSettings) -> EmailBackend:
     """Return the connection to the mail server; it is not open yet."""
     port, encrypted = int(values["mail_port"]), bool(values["mail_tls"])
     return EmailBackend(
@@ -56,14 +60,14 @@ class SiteMail(BaseEmailBackend):
 
     def send_messages(self, email_messages: Sequence[EmailMessage]) -> int:
         """Send the mails and return their number. Without a server, log the subject of each, never its text."""
-        values = Values()
+        values = EffectiveSettings()
         if values.has("mail_host"):
-            server = mail_server(values)
+            server = build_mail_connection(values)
             server.fail_silently = self.fail_silently
             return server.send_messages(email_messages)
-        for letter in email_messages:
+        for email in email_messages:
             logger.warning(
                 "an e-mail was not sent, because Settings has no mail server and DMS_EMAIL_HOST is not set: %s",
-                " ".join(letter.subject.split()),
+                " ".join(email.subject.split()),
             )
         return 0

@@ -41,20 +41,20 @@ from capabilities.services import (
     remove_root_anchor,
     revoke_issued_tokens,
 )
-from dmsweb.accounts.live import identity_changed
+from dmsweb.accounts.live import announce_identity_change
 from dmsweb.accounts.models import User
 
 LIFETIME = timedelta(seconds=NUMBERS.role_grant_lifetime_s)
 
 
-def paths_of(role: Role) -> tuple[str, ...]:
+def list_role_paths(role: Role) -> tuple[str, ...]:
     """Return the paths that a holder of the role may call: those of the role and those that every account needs."""
     return normalize_capabilities((*PERSONAL_CAPABILITIES, *role.capabilities))
 
 
-def role_activate(holding: RoleHolding) -> None:
+def activate_role(holding: RoleHolding) -> None:
     """Give the person the token of their role, in place of the earlier one."""
-    identity, paths = holding.identity, paths_of(holding.role)
+    identity, paths = holding.identity, list_role_paths(holding.role)
     with transaction.atomic():
         if holding.role.name == ADMIN:
             add_root_anchor(identity.did)
@@ -63,116 +63,118 @@ def role_activate(holding: RoleHolding) -> None:
             token = select_token_by_key(
                 grant_capabilities(get_site_identity(), identity.did, paths, LIFETIME).key
             ).get()
-        _replace(holding, token)
+        _replace_role_token(holding, token)
         revoke_issued_tokens(
-            row for row in _live(former_of=holding) if list_missing_capabilities(paths, row.capabilities)
+            row
+            for row in _list_valid_tokens(former_of=holding)
+            if list_missing_capabilities(paths, row.capabilities)
         )
 
 
-def role_suspend(identity: Identity) -> None:
+def suspend_role(identity: Identity) -> None:
     """End at once the rights of a person's role, and everything that they have delegated."""
     holding = RoleHolding.objects.select_related("token").filter(identity=identity).first()
     with transaction.atomic():
         remove_root_anchor(identity.did)
-        # A token that somebody revoked by hand stays with the holding, so that `role_restore` does not replace it.
+        # A token that somebody revoked by hand stays with the holding, so that `restore_role` does not replace it.
         if holding is not None and holding.token is not None and holding.token.revoked_at is None:
-            _replace(holding, None)
+            _replace_role_token(holding, None)
         Anchor.objects.filter(given_by=identity).delete()
-        revoke_issued_tokens(_live(Q(issuer=identity.did) | Q(former_of__identity=identity)))
+        revoke_issued_tokens(_list_valid_tokens(Q(issuer=identity.did) | Q(former_of__identity=identity)))
 
 
-def role_restore(identity: Identity) -> None:
-    """Restore the role that `role_suspend` ended; a token that somebody revoked by hand stays revoked."""
+def restore_role(identity: Identity) -> None:
+    """Restore the role that `suspend_role` ended; a token that somebody revoked by hand stays revoked."""
     rows = RoleHolding.objects.select_related("role", "identity").filter(identity=identity, token=None)
     for holding in rows:
-        role_activate(holding)
+        activate_role(holding)
 
 
-def _replace(holding: RoleHolding, token: Token | None) -> None:
+def _replace_role_token(holding: RoleHolding, token: Token | None) -> None:
     Token.objects.filter(holding=holding).update(former_of=holding)
     RoleHolding.objects.filter(pk=holding.pk).update(token=token)
     holding.token = token
 
 
-def _live(*which: Q, **more: object) -> list[Token]:
-    return list(Token.objects.filter(*which, revoked_at=None, expires_at__gt=timezone.now(), **more))
+def _list_valid_tokens(*conditions: Q, **filters: object) -> list[Token]:
+    return list(Token.objects.filter(*conditions, revoked_at=None, expires_at__gt=timezone.now(), **filters))
 
 
-def role_get(name: str) -> Role:
+def get_role(name: str) -> Role:
     """Return the role; if there is none, raise Refusal with the existing names."""
-    built = BUILT_IN_ROLES.get(name)
-    if built is not None:
-        values = {"title": built.title, "capabilities": list(built.capabilities), "built_in": True}
-        role, made = Role.objects.get_or_create(name=name, defaults=values)
-        if not made and (role.capabilities != values["capabilities"] or not role.built_in):
+    built_in = BUILT_IN_ROLES.get(name)
+    if built_in is not None:
+        values = {"title": built_in.title, "capabilities": list(built_in.capabilities), "built_in": True}
+        role, created = Role.objects.get_or_create(name=name, defaults=values)
+        if not created and (role.capabilities != values["capabilities"] or not role.built_in):
             Role.objects.filter(pk=role.pk).update(**values)
             role.refresh_from_db()
         return role
-    found = Role.objects.filter(name=name).first()
-    if found is None:
+    custom_role = Role.objects.filter(name=name).first()
+    if custom_role is None:
         refusal = not_found("role", name[:80])
         names = {*BUILT_IN_ROLES, *Role.objects.values_list("name", flat=True)}
         refusal.hint = f"one of {', '.join(sorted(names))}; `{DMS} role add NAME PATH...` creates another"
         raise refusal
-    return found
+    return custom_role
 
 
-def role_of(identity: Identity) -> str:
+def get_role_name(identity: Identity) -> str:
     """Return the name of an identity's role, empty if it has none."""
     return RoleHolding.objects.filter(identity=identity).values_list("role__name", flat=True).first() or ""
 
 
-def may_give(giver: Identity | None, paths: Iterable[str], what: str) -> None:
+def require_can_grant(giver: Identity | None, paths: Iterable[str], what: str) -> None:
     """Raise Refusal if `giver` gives or takes rights that they do not have; None is the site itself.
 
     The paths that every account needs (`PERSONAL_CAPABILITIES`) are not checked.
     """
     if giver is None:
         return
-    asked = {path: authorize(giver, path) for path in paths if path not in PERSONAL_CAPABILITIES}
-    lacking = [path for path, decision in asked.items() if not decision.allowed]
-    if lacking:
+    decisions = {path: authorize(giver, path) for path in paths if path not in PERSONAL_CAPABILITIES}
+    denied_paths = [path for path, decision in decisions.items() if not decision.allowed]
+    if denied_paths:
         raise Refusal(
             "not_authorized",
-            f"{giver} may not give or take {what}: it holds {', '.join(lacking)}, which {giver} may not do",
+            f"{giver} may not give or take {what}: it holds {', '.join(denied_paths)}, which {giver} may not do",
             status=403,
-            hint=f"ask an administrator of this node for the capability {lacking[0]}",
-            reasons=tuple(Reason("capability", asked[path].why, needed=path) for path in lacking),
-            capability=lacking[0],
+            hint=f"ask an administrator of this node for the capability {denied_paths[0]}",
+            reasons=tuple(Reason("capability", decisions[path].why, needed=path) for path in denied_paths),
+            capability=denied_paths[0],
         )
 
 
-def role_assign(user: User, name: str, *, by: Identity | None = None) -> RoleHolding:
+def assign_role(user: User, name: str, *, by: Identity | None = None) -> RoleHolding:
     """Give the account this role in place of its present one. A disabled account gets the rights once it is enabled."""
-    role = role_get(name)
+    role = get_role(name)
     identity = ensure_user_identity(user)
     with transaction.atomic():
         present = RoleHolding.objects.select_related("role", "token").filter(identity=identity).first()
-        may_give(by, role.capabilities, f"the role {role}")
+        require_can_grant(by, role.capabilities, f"the role {role}")
         if present is not None:
-            may_give(by, present.role.capabilities, f"the role {present.role}")
+            require_can_grant(by, present.role.capabilities, f"the role {present.role}")
         if role.name != ADMIN:
-            keep_one_administrator(user)
-        _administer(user, identity, role.name == ADMIN)
+            require_another_administrator(user)
+        _set_admin_flags(user, identity, role.name == ADMIN)
         holding, _ = RoleHolding.objects.update_or_create(
             identity=identity, defaults={"role": role, "since": timezone.now()}
         )
         if user.is_active:
-            role_activate(holding)
+            activate_role(holding)
         else:
             # A token revoked by hand belonged to the earlier role, and would keep the new role from taking effect.
             RoleHolding.objects.filter(pk=holding.pk, token__revoked_at__isnull=False).update(token=None)
-        identity_changed(identity)
+        announce_identity_change(identity)
     return holding
 
 
-def keep_one_administrator(user: User) -> None:
+def require_another_administrator(user: User) -> None:
     """Raise Refusal if `user` is the last active administrator. Call this inside the transaction that removes them."""
     if not user.is_superuser:
         return
     # The rows are locked in one order: if two administrators disable each other, the second sees the first change.
-    present = User.objects.select_for_update(no_key=True).filter(is_superuser=True, is_active=True)
-    if not set(present.order_by("pk").values_list("pk", flat=True)) - {user.pk}:
+    administrators = User.objects.select_for_update(no_key=True).filter(is_superuser=True, is_active=True)
+    if not set(administrators.order_by("pk").values_list("pk", flat=True)) - {user.pk}:
         raise Refusal(
             "last_administrator",
             f"{user} is the only administrator left",
@@ -181,7 +183,7 @@ def keep_one_administrator(user: User) -> None:
         )
 
 
-def _administer(user: User, identity: Identity, admin: bool) -> None:
+def _set_admin_flags(user: User, identity: Identity, admin: bool) -> None:
     if user.is_superuser and not admin:
         remove_root_anchor(identity.did)
     if (user.is_superuser, user.is_staff) != (admin, admin):
@@ -189,21 +191,21 @@ def _administer(user: User, identity: Identity, admin: bool) -> None:
         user.save(update_fields=["is_superuser", "is_staff"])
 
 
-def roles() -> list[Role]:
+def list_roles() -> list[Role]:
     """Return all roles, the built-in ones first, from the fewest rights to the most."""
-    built = [role_get(name) for name in BUILT_IN_ROLES]
+    built = [get_role(name) for name in BUILT_IN_ROLES]
     return built + list(Role.objects.exclude(name__in=BUILT_IN_ROLES).order_by("name"))
 
 
-def role_set(
+def save_role(
     name: str, capabilities: Iterable[str], title: str | None = None, *, by: Identity | None = None
 ) -> Role:
     """Create a role, or change the capabilities of one, which changes the rights of its holders at once.
 
     Without `title`, the role keeps the one that it has.
     """
-    given = list(capabilities)
-    reasons = (*check_role_name(name), *check_capability_paths(given))
+    requested_paths = list(capabilities)
+    reasons = (*check_role_name(name), *check_capability_paths(requested_paths))
     if reasons:
         detail = "; ".join(reason.message for reason in reasons)
         raise Refusal("invalid_role", detail, status=422, hint=reasons[0].hint, reasons=reasons)
@@ -214,21 +216,21 @@ def role_set(
             status=409,
             hint="create your own role under another name",
         )
-    paths = list(normalize_capabilities(given))
-    may_give(by, paths, f"the role {name}")
+    paths = list(normalize_capabilities(requested_paths))
+    require_can_grant(by, paths, f"the role {name}")
     with transaction.atomic():
         present = Role.objects.select_for_update().filter(name=name).first()
         if present is not None:
-            may_give(by, present.capabilities, f"the role {name}")
+            require_can_grant(by, present.capabilities, f"the role {name}")
         titled = {} if title is None else {"title": title[:200]}
         role, _ = Role.objects.update_or_create(name=name, defaults={"capabilities": paths, **titled})
-        _renew(role)
+        _renew_holder_tokens(role)
     return role
 
 
-def role_remove(name: str, *, by: Identity | None = None) -> None:
+def remove_role(name: str, *, by: Identity | None = None) -> None:
     """Remove a role; raise Refusal if it is built in or somebody has it."""
-    role = role_get(name)
+    role = get_role(name)
     if role.built_in:
         raise Refusal(
             "built_in_role",
@@ -236,7 +238,7 @@ def role_remove(name: str, *, by: Identity | None = None) -> None:
             status=409,
             hint="built-in roles cannot be removed",
         )
-    may_give(by, role.capabilities, f"the role {name}")
+    require_can_grant(by, role.capabilities, f"the role {name}")
     with transaction.atomic():
         held = RoleHolding.objects.filter(role=role).select_related("identity")
         teams = role.team_memberships.select_related("identity", "team__organisation")
@@ -251,7 +253,7 @@ def role_remove(name: str, *, by: Identity | None = None) -> None:
         role.delete()
 
 
-def _renew(role: Role) -> int:
+def _renew_holder_tokens(role: Role) -> int:
     """Give every holder a token for the present capabilities of the role. A token revoked by hand stays revoked."""
     count = 0
     now = timezone.now()
@@ -260,18 +262,18 @@ def _renew(role: Role) -> int:
         if role.name == ADMIN or token is None or token.revoked_at is not None:
             continue
         if (
-            has_same_capabilities(token.capabilities, paths_of(role))
+            has_same_capabilities(token.capabilities, list_role_paths(role))
             and token.expires_at - now > LIFETIME / 2
         ):
             continue
         with transaction.atomic():
-            role_activate(holding)
-            identity_changed(holding.identity)
+            activate_role(holding)
+            announce_identity_change(holding.identity)
         count += 1
     return count
 
 
-def roles_ensure() -> int:
+def reconcile_roles() -> int:
     """Bring roles and their holders up to this release; return how many accounts got another token.
 
     Built-in roles get the paths of this release, and accounts that are older than roles get one. Tokens that do not
@@ -281,18 +283,18 @@ def roles_ensure() -> int:
     for user in User.objects.select_related("identity").filter(
         identity__holding=None, identity__isnull=False
     ):
-        _adopt(user)
+        _assign_legacy_role(user)
     for user in User.objects.select_related("identity").filter(is_active=False, identity__isnull=False):
         with transaction.atomic():
             if User.objects.select_for_update().filter(pk=user.pk, is_active=False).exists():
-                role_suspend(user.identity)
-    return sum(_renew(role) for role in roles())
+                suspend_role(user.identity)
+    return sum(_renew_holder_tokens(role) for role in list_roles())
 
 
-def _adopt(user: User) -> None:
+def _assign_legacy_role(user: User) -> None:
     identity = user.identity
     if user.is_superuser:
-        RoleHolding.objects.get_or_create(identity=identity, defaults={"role": role_get(ADMIN)})
+        RoleHolding.objects.get_or_create(identity=identity, defaults={"role": get_role(ADMIN)})
         return
     valid = Token.objects.filter(
         owner=identity, action="delegate", context="", revoked_at=None, expires_at__gt=timezone.now()
@@ -301,5 +303,5 @@ def _adopt(user: User) -> None:
     token = next((row for row in valid.order_by("pk") if "/public" in row.capabilities), None)
     if token is not None:
         RoleHolding.objects.get_or_create(
-            identity=identity, defaults={"role": role_get(DEPLOYER), "token": token}
+            identity=identity, defaults={"role": get_role(DEPLOYER), "token": token}
         )

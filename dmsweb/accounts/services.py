@@ -24,16 +24,22 @@ from deployments.models import Quota
 from deployments.placement.quota.services import NO_LIMITS, read_quota_limits
 from deployments.selectors import build_queued_filter
 from deployments.services.stop import ADVANCE_TASK
-from dmsweb.accounts.live import account_changed
+from dmsweb.accounts.live import announce_account_change
 from dmsweb.accounts.models import LoginLink, PersonInvitation, User
-from dmsweb.accounts.roles import keep_one_administrator, may_give, role_assign, role_restore, role_suspend
+from dmsweb.accounts.roles import (
+    assign_role,
+    require_another_administrator,
+    require_can_grant,
+    restore_role,
+    suspend_role,
+)
 from node.models import Invitation, Node
 from node.wake import enqueue_on_commit
 
 ANOTHER_NAME = f"choose another name, or print a link for an existing account: {DMS} user login-link NAME"
 
 
-def user_create(
+def create_user(
     name: str,
     password: str | None = None,
     admin: bool = False,
@@ -45,30 +51,32 @@ def user_create(
 
     Without a password only a login link lets the person in. Raises Refusal if the name is taken or not valid.
     """
-    return user_keep(user_draft(name, password), admin=admin, role=role, by=by)
+    return save_new_user(build_unsaved_user(name, password), admin=admin, role=role, by=by)
 
 
-def user_draft(name: str, password: str | None = None) -> User:
+def build_unsaved_user(name: str, password: str | None = None) -> User:
     """Return an account that is not saved yet; raise Refusal for a bad name or password.
 
-    This is separate from `user_keep` because hashing a password takes long and may have to wait, which must not happen
+    This is separate from `save_new_user` because hashing a password takes long and may have to wait, which must not happen
     inside a transaction.
     """
     user = User(username=name)
     if password is None:
         user.set_unusable_password()
     else:
-        password_check(password, user)
+        require_strong_password(password, user)
         user.set_password(password)
     try:
         user.clean_fields()
         user.validate_unique()
     except ValidationError as error:
-        raise _invalid("account", error, ANOTHER_NAME) from None
+        raise _build_validation_refusal("account", error, ANOTHER_NAME) from None
     return user
 
 
-def user_keep(user: User, *, admin: bool = False, role: str = DEPLOYER, by: Identity | None = None) -> User:
+def save_new_user(
+    user: User, *, admin: bool = False, role: str = DEPLOYER, by: Identity | None = None
+) -> User:
     """Save a drafted account with an identity and a role; raise Refusal if the name has been taken meanwhile."""
     with transaction.atomic():
         try:
@@ -76,12 +84,12 @@ def user_keep(user: User, *, admin: bool = False, role: str = DEPLOYER, by: Iden
                 user.save()
         except IntegrityError:
             taken = ValidationError(f"the name {user.username} has just been taken")
-            raise _invalid("account", taken, ANOTHER_NAME) from None
-        role_assign(user, ADMIN if admin else role, by=by)
+            raise _build_validation_refusal("account", taken, ANOTHER_NAME) from None
+        assign_role(user, ADMIN if admin else role, by=by)
     return user
 
 
-def user_get(name: str) -> User:
+def get_user_by_name(name: str) -> User:
     """Return the account `name`; raise Refusal if there is none."""
     user = User.objects.filter(username=name).first()
     if user is None:
@@ -91,7 +99,7 @@ def user_get(name: str) -> User:
     return user
 
 
-def administrator_name(usual: str) -> str:
+def resolve_administrator_name(usual: str) -> str:
     """Return `usual`, unless no account has this name and another one is an administrator."""
     if User.objects.filter(username=usual).exists():
         return usual
@@ -99,7 +107,7 @@ def administrator_name(usual: str) -> str:
     return first.username if first else usual
 
 
-def users() -> list[dict[str, Any]]:
+def list_accounts() -> list[dict[str, Any]]:
     """Return every account with its role, DID, teams, last login and limits."""
     rows = User.objects.select_related("identity__holding__role").order_by("username")
     teams: dict[int, list[str]] = {}
@@ -115,36 +123,36 @@ def users() -> list[dict[str, Any]]:
         {
             "name": row.username,
             "admin": row.is_superuser,
-            "role": _role(row),
+            "role": _get_role_name(row),
             "active": row.is_active,
             "machine_user": row.machine_user,
             "did": row.identity.did if hasattr(row, "identity") else "",
-            "teams": teams.get(_identity(row), []),
+            "teams": teams.get(_get_identity_id(row), []),
             "last_login": row.last_login and row.last_login.isoformat(),
-            "limits": quotas.get(_identity(row), NO_LIMITS).with_defaults(everybody).words(),
+            "limits": quotas.get(_get_identity_id(row), NO_LIMITS).with_defaults(everybody).words(),
         }
         for row in rows
     ]
 
 
-def _identity(user: User) -> int:
+def _get_identity_id(user: User) -> int:
     """Return the key of the person's identity; 0 if there is none yet."""
     identity = getattr(user, "identity", None)
     return identity.pk if identity is not None else 0
 
 
-def _role(user: User) -> str:
+def _get_role_name(user: User) -> str:
     identity = getattr(user, "identity", None)
     holding = getattr(identity, "holding", None)
     return holding.role.name if holding is not None else ""
 
 
-def user_machine_set(user: User, name: str) -> User:
+def set_machine_user(user: User, name: str) -> User:
     """Store the user of the machines as whom the person's containers write to folders of a machine. Refuse root."""
     try:
-        found = pwd.getpwnam(name) if name else None
+        passwd_entry = pwd.getpwnam(name) if name else None
     except KeyError:
-        found = None
+        passwd_entry = None
         if (
             Node.objects.filter(left_at=None).count() < 2
         ):  # else another machine of the site may know the name
@@ -154,7 +162,7 @@ def user_machine_set(user: User, name: str) -> User:
                 status=404,
                 hint="`getent passwd` lists its users",
             ) from None
-    if name == "root" or (found is not None and found.pw_uid == 0):
+    if name == "root" or (passwd_entry is not None and passwd_entry.pw_uid == 0):
         raise Refusal(
             "invalid_request",
             f"{name} has every right on the machine, so no account may use this user",
@@ -165,7 +173,7 @@ def user_machine_set(user: User, name: str) -> User:
     return user
 
 
-def user_switch(user: User, active: bool, *, by: Identity | None = None) -> User:
+def set_user_active(user: User, active: bool, *, by: Identity | None = None) -> User:
     """Disable an account at once, or enable it again; raise Refusal for the last administrator.
 
     A disabled account loses its rights, the rights it delegated, its logins and its open invitations. An enabled
@@ -173,22 +181,22 @@ def user_switch(user: User, active: bool, *, by: Identity | None = None) -> User
     """
     holding = getattr(user.identity, "holding", None)
     if holding is not None:
-        may_give(by, holding.role.capabilities, f"the role {holding.role}")
+        require_can_grant(by, holding.role.capabilities, f"the role {holding.role}")
     with transaction.atomic():
         if not active:
-            keep_one_administrator(user)
+            require_another_administrator(user)
         user.is_active = active
         user.save(update_fields=["is_active"])
         if active:
-            role_restore(user.identity)
+            restore_role(user.identity)
         else:
-            role_suspend(user.identity)
-            _close(user)
-        account_changed(user.pk)
+            suspend_role(user.identity)
+            _revoke_user_access(user)
+        announce_account_change(user.pk)
     return user
 
 
-def _close(user: User) -> None:
+def _revoke_user_access(user: User) -> None:
     """End the person's logins and queued work, and delete their login links and the open invitations that they made."""
     for login in UserSession.objects.filter(user=user):
         login.end()
@@ -202,40 +210,40 @@ def _close(user: User) -> None:
         )  # it ends, and no longer holds up those behind it
 
 
-def password_set(user: User, password: str) -> None:
+def set_user_password(user: User, password: str) -> None:
     """Give `user` another password, which ends all sessions; raise Refusal if the password is too weak."""
-    password_check(password, user)
+    require_strong_password(password, user)
     user.set_password(password)
     user.save(update_fields=["password"])
-    account_changed(user.pk)
+    announce_account_change(user.pk)
 
 
-def password_check(password: str, user: User) -> None:
+def require_strong_password(password: str, user: User) -> None:
     """Raise Refusal with every reason if the password is too weak."""
     try:
         validate_password(password, user)
     except ValidationError as error:
-        raise _invalid("password", error) from None
+        raise _build_validation_refusal("password", error) from None
 
 
-def login_link_create(user: User) -> str:
+def create_login_link(user: User) -> str:
     """Create a one-time login link; return its path on this site."""
     secret = secrets.token_urlsafe(32)
     LoginLink.objects.create(
         user=user,
-        digest=digest_of(secret),
+        digest=hash_link_secret(secret),
         expires_at=timezone.now() + timedelta(seconds=NUMBERS.login_link_lifetime_s),
     )
     return reverse("login-link", args=[secret])
 
 
-def login_link_use(secret: str) -> User:
+def redeem_login_link(secret: str) -> User:
     """Use up a login link and return its user; raise Refusal if it is unknown, used or expired."""
     now = timezone.now()
     # One conditional UPDATE lets only one of two simultaneous clicks in.
-    used = LoginLink.objects.filter(digest=digest_of(secret), used_at=None, expires_at__gt=now)
+    used = LoginLink.objects.filter(digest=hash_link_secret(secret), used_at=None, expires_at__gt=now)
     if used.update(used_at=now) == 1:
-        link = LoginLink.objects.select_related("user").get(digest=digest_of(secret))
+        link = LoginLink.objects.select_related("user").get(digest=hash_link_secret(secret))
         if link.user.is_active:
             return link.user
     raise Refusal(
@@ -246,12 +254,12 @@ def login_link_use(secret: str) -> User:
     )
 
 
-def digest_of(secret: str) -> str:
+def hash_link_secret(secret: str) -> str:
     """Return the digest that is stored for the secret of a link."""
     return hashlib.sha256(secret.encode()).hexdigest()
 
 
-def _invalid(what: str, error: ValidationError, hint: str = "") -> Refusal:
+def _build_validation_refusal(what: str, error: ValidationError, hint: str = "") -> Refusal:
     reasons = []
     fields = error.message_dict if hasattr(error, "error_dict") else {what: error.messages}
     for path, messages in fields.items():

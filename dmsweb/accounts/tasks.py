@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from celery import shared_task
 
-from dmsweb.accounts.roles import roles_ensure
+from dmsweb.accounts.roles import reconcile_roles
 from workers.runtime.task_locks import run_exclusively
 
 
@@ -12,4 +12,4 @@ from workers.runtime.task_locks import run_exclusively
 @run_exclusively
 def keep_roles() -> None:
     """Renew the tokens of roles whose lifetime is more than half over."""
-    roles_ensure()
+    reconcile_roles()

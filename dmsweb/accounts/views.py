@@ -16,7 +16,7 @@ from capabilities.people.rules import describe_role
 from capabilities.people.services import MANAGERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
-from dmsweb.accounts.roles import roles
+from dmsweb.accounts.roles import list_roles
 from node.actors import invocation
 from node.pages.requests import flash_refusals, flash_success, invoke_as_user, require_page_capabilities
 from node.site.rules import find_loopback_only_host
@@ -67,17 +67,19 @@ def teams(request: HttpRequest) -> HttpResponse:
     """Show the organisations of the person, with their members and teams."""
     require_page_capabilities(request, TEAMS)
     root = is_root(get_caller_identity(request))
-    answer = invoke_as_user(request, TEAMS, {})
-    organisations = answer["Organisations"]
-    role_names = [role.name for role in roles()]
+    response = invoke_as_user(request, TEAMS, {})
+    organisations = response["Organisations"]
+    role_names = [role.name for role in list_roles()]
     for organisation in organisations:
         organisation["LooksAfter"] = root or organisation["Level"] in MANAGERS
-        organisation["Grouped"] = _grouped(organisation["Members"], "Level", Membership.Level.values)
+        organisation["Grouped"] = _group_member_names(
+            organisation["Members"], "Level", Membership.Level.values
+        )
         for team in organisation["Teams"]:
-            team["Grouped"] = _grouped(team["Members"], "Role", role_names)
+            team["Grouped"] = _group_member_names(team["Members"], "Role", role_names)
     context = {
         "organisations": organisations,
-        "open": answer["Open"],
+        "open": response["Open"],
         "roles": role_names,
         # The first one is preselected, so it must be the one with the fewest rights.
         "levels": Membership.Level.values[::-1],
@@ -85,10 +87,12 @@ def teams(request: HttpRequest) -> HttpResponse:
     return render(request, "pages/teams.html", context)
 
 
-def _grouped(members: list[dict[str, str]], by: str, order: list[str]) -> list[tuple[str, list[str]]]:
+def _group_member_names(
+    members: list[dict[str, str]], by: str, order: list[str]
+) -> list[tuple[str, list[str]]]:
     """Return the names of the members for each level or role that somebody has."""
-    found = ((one, [member["Name"] for member in members if member[by] == one]) for one in order)
-    return [(one, names) for one, names in found if names]
+    groups = ((group, [member["Name"] for member in members if member[by] == group]) for group in order)
+    return [(group, names) for group, names in groups if names]
 
 
 @require_safe
@@ -96,32 +100,32 @@ def _grouped(members: list[dict[str, str]], by: str, order: list[str]) -> list[t
 def people(request: HttpRequest) -> HttpResponse:
     """Show the accounts with their roles, and all roles."""
     require_page_capabilities(request, LIST)
-    return _people(request)
+    return _render_people_page(request)
 
 
-def _people(request: HttpRequest, invited: str = "") -> HttpResponse:
+def _render_people_page(request: HttpRequest, invited: str = "") -> HttpResponse:
     link = request.build_absolute_uri(invited) if invited else ""
     context = {
         "invited": link,
         "only_here": find_loopback_only_host([link]),
-        "invitations": _listed(request, INVITATIONS, "Invitations"),
-        "users": _listed(request, LIST, "Users"),
+        "invitations": _list_if_allowed(request, INVITATIONS, "Invitations"),
+        "users": _list_if_allowed(request, LIST, "Users"),
         "roles": [
             role | {"Title": describe_role(role["Name"], role["Title"])}
-            for role in _listed(request, ROLES, "Roles")
+            for role in _list_if_allowed(request, ROLES, "Roles")
         ],
-        "role_names": [role.name for role in roles()],
+        "role_names": [role.name for role in list_roles()],
     }
     return render(request, "pages/people.html", context)
 
 
-def _listed(request: HttpRequest, path: str, member: str) -> list[Any]:
+def _list_if_allowed(request: HttpRequest, path: str, field: str) -> list[Any]:
     """Return a list if the person may see it.
 
     A refused list must not hide an invitation link, which is shown only once.
     """
     return (
-        invoke_as_user(request, path, {})[member]
+        invoke_as_user(request, path, {})[field]
         if invocation.can_invoke(get_caller_identity(request), path)
         else []
     )
@@ -134,13 +138,13 @@ def people_do(request: HttpRequest) -> HttpResponse:
     path = request.POST.get("do", "")
     with flash_refusals(request):
         if path == INVITE:
-            asked = {name: request.POST.get(name.lower(), "") for name in ("Role", "Name", "Team")}
+            payload = {name: request.POST.get(name.lower(), "") for name in ("Role", "Name", "Team")}
             # The link is shown in this answer and never again.
-            return _people(request, invoke_as_user(request, INVITE, asked)["Link"])
+            return _render_people_page(request, invoke_as_user(request, INVITE, payload)["Link"])
         if path not in ACTIONS:
             raise Refusal("invalid_request", f"this page cannot invoke {path[:80]!r}")
-        answer = invoke_as_user(request, path, ACTIONS[path](request.POST))
+        response = invoke_as_user(request, path, ACTIONS[path](request.POST))
         flash_success(
-            request, f"{request.POST.get('name', '')[:150]}: done. The change is in effect.", answer
+            request, f"{request.POST.get('name', '')[:150]}: done. The change is in effect.", response
         )
     return redirect("teams" if path.startswith(("/dms/team/", "/dms/organisation/")) else "people")

@@ -26,7 +26,7 @@ from node.actors.rules.handle import HandleDocument
 from node.actors.rules.shapes import build_annotation_schema
 from node.peers.services.broadcasts import gather_broadcast_replies
 
-PATIENCE = RefusalLimiter(NUMBERS.refusals_per_s, NUMBERS.refusals_burst)
+REFUSAL_LIMITER = RefusalLimiter(NUMBERS.refusals_per_s, NUMBERS.refusals_burst)
 ENVELOPE = {"application/json": OpenApiTypes.OBJECT}
 
 
@@ -92,7 +92,7 @@ class SendView(ActorView):
     )
     def post(self, request: Request) -> HttpResponse:
         """Deliver the envelope. The answer only confirms the delivery."""
-        return taken(request, "send")
+        return respond_to_envelope(request, "send")
 
 
 class InvokeView(ActorView):
@@ -108,7 +108,7 @@ class InvokeView(ActorView):
 
         The status is 408 if the message expires first.
         """
-        return taken(request, "invoke")
+        return respond_to_envelope(request, "invoke")
 
 
 class BroadcastView(ActorView):
@@ -121,39 +121,39 @@ class BroadcastView(ActorView):
     )
     def post(self, request: Request) -> HttpResponse:
         """Return the reply envelopes of this node and of the sites that answer before the message expires."""
-        return taken(request, "broadcast")
+        return respond_to_envelope(request, "broadcast")
 
 
-def taken(request: Request, verb: str) -> HttpResponse:
+def respond_to_envelope(request: Request, command: str) -> HttpResponse:
     """Answer with the raw bytes of the envelope: parsing and writing them again could break its signature."""
-    status, body = take(verb, request.body, get_caller_address(request))
+    status, body = deliver_posted_envelope(command, request.body, get_caller_address(request))
     return HttpResponse(body, status=status, content_type="application/json")
 
 
-def take(verb: str, body: bytes, address: str) -> tuple[int, bytes]:
+def deliver_posted_envelope(command: str, body: bytes, address: str) -> tuple[int, bytes]:
     """Deliver one envelope; return the HTTP status and the body of the answer. Raises Refusal."""
     envelope = Envelope.parse(body)
-    if verb == "invoke" and not envelope.reply_to:
+    if command == "invoke" and not envelope.reply_to:
         raise Refusal(
             "invalid_message",
             "invalid message: no behavior to reply to",
             hint="set opt.cont, or use /api/v1/actor/send",
         )
-    if verb == "broadcast" and not envelope.broadcast:
+    if command == "broadcast" and not envelope.broadcast:
         raise Refusal(
             "invalid_message",
             "message is not a broadcast message",
             hint="leave `to` empty and set opt.topic",
             error="message is not a broadcast message",
         )
-    reply = receive(envelope, remote_addr=address, patience=PATIENCE)
-    if verb == "send":
+    reply = receive(envelope, remote_addr=address, patience=REFUSAL_LIMITER)
+    if command == "send":
         return 200, b'{"message":"message sent"}'
-    if verb == "broadcast":
+    if command == "broadcast":
         replies = [] if reply is None else [reply]
         if reply is not None and not reply.problem:
             replies += gather_broadcast_replies(envelope)
-        return 200, b"[" + b",".join(one.to_json() for one in replies) + b"]"
+        return 200, b"[" + b",".join(reply_envelope.to_json() for reply_envelope in replies) + b"]"
     if reply is None:
         return 200, b"{}"
     if reply.problem == "request_timeout":

@@ -9,10 +9,10 @@ from knox.auth import TokenAuthentication
 from rest_framework.exceptions import AuthenticationFailed
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.token.services import token_find
+from dmsweb.accounts.token.services import authenticate_api_token
 
 
-class TokenRefused(AuthenticationFailed):
+class TokenRefusedError(AuthenticationFailed):
     """An API token was not accepted; `refusal` has the reason."""
 
     def __init__(self, refusal: Refusal) -> None:
@@ -24,9 +24,9 @@ class BearerToken(TokenAuthentication):  # type: ignore[misc]
     """Authentication with `Authorization: Bearer <token>`, checked against the stored hash."""
 
     def authenticate_credentials(self, token: bytes) -> tuple[Any, Any]:
-        """Return the user and the row of the token; raise TokenRefused with the reason if it is not valid."""
+        """Return the user and the row of the token; raise TokenRefusedError with the reason if it is not valid."""
         if not token.isascii() or b"\x00" in token:
-            raise TokenRefused(
+            raise TokenRefusedError(
                 Refusal(
                     "not_authenticated",
                     "this API token is not known here",
@@ -35,9 +35,9 @@ class BearerToken(TokenAuthentication):  # type: ignore[misc]
                 )
             )
         try:
-            row = token_find(token.decode())
+            row = authenticate_api_token(token.decode())
         except Refusal as refusal:
-            raise TokenRefused(refusal) from None
+            raise TokenRefusedError(refusal) from None
         return row.user, row
 
 

@@ -8,14 +8,14 @@ from typing import Any
 from capabilities.config.numbers import NUMBERS
 from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.refusal import Refusal
-from dmsweb.api.limits import Application, Receive, Scope, Send, in_time
+from dmsweb.api.limits import Application, Receive, Scope, Send, read_with_timeout
 from node.actors.rules.limits import compute_rate_limit_key
 
 PATH = "/api/v1/actor/width"
 MEASUREMENTS = SharedSupply("measurements", "widths_at_once", "rate_limit_exceeded", "try again soon")
 
 
-class Widths:
+class BandwidthProbeMiddleware:
     """ASGI middleware that reads the body of a POST to `PATH` to its end, and answers with `{"bytes": N}`."""
 
     def __init__(self, application: Application, within_s: float = NUMBERS.request_body_timeout_s) -> None:
@@ -29,15 +29,15 @@ class Widths:
             return
         try:
             with await MEASUREMENTS.ahold_slot((compute_rate_limit_key((scope.get("client") or ("",))[0]),)):
-                count = await in_time(_count(receive), self._within_s)
+                count = await read_with_timeout(_count_body_bytes(receive), self._within_s)
         except Refusal as refusal:
-            await _said(send, refusal.status, refusal.to_problem(), b"application/problem+json")
+            await _send_json(send, refusal.status, refusal.to_problem(), b"application/problem+json")
             return
         if count is not None:
-            await _said(send, 200, {"bytes": count}, b"application/json")
+            await _send_json(send, 200, {"bytes": count}, b"application/json")
 
 
-async def _count(receive: Receive) -> int | None:
+async def _count_body_bytes(receive: Receive) -> int | None:
     """Return the number of bytes (`BodyLimit` limits it), or None if the sender has disconnected."""
     count = 0
     while True:
@@ -49,10 +49,10 @@ async def _count(receive: Receive) -> int | None:
             return count
 
 
-async def _said(send: Send, status: int, document: dict[str, Any], kind: bytes) -> None:
+async def _send_json(send: Send, status: int, document: dict[str, Any], content_type: bytes) -> None:
     body = json.dumps(document).encode()
     headers = [
-        (b"content-type", kind),
+        (b"content-type", content_type),
         (b"content-length", b"%d" % len(body)),
         (b"cache-control", b"no-store"),
     ]

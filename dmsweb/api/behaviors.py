@@ -17,7 +17,7 @@ from rest_framework.views import APIView
 
 from capabilities.caller import get_caller_identity
 from dmsweb.api.parsing import BoundedJSON, FileParts
-from dmsweb.api.problems import nothing_at
+from dmsweb.api.problems import build_unknown_path_refusal
 from node.actors.dispatch import get_behavior
 from node.actors.invocation import can_invoke
 from node.actors.registry import REGISTRY, Behavior
@@ -69,10 +69,10 @@ class BehaviorView(APIView):
     def post(self, request: Request, path: str) -> Response:
         """Return the behavior's response with the member names of the original."""
         impact = read_impact(request)
-        answer = invoke_as_rest_caller(request, self.path, read_json_body(request), impact).wire()
+        response = invoke_as_rest_caller(request, self.path, read_json_body(request), impact).wire()
         if impact.warnings:
-            answer[FIELD] = impact.warnings
-        return Response(answer, headers=build_warning_headers(impact.warnings))
+            response[FIELD] = impact.warnings
+        return Response(response, headers=build_warning_headers(impact.warnings))
 
     def options(self, request: Any, *args: Any, **kwargs: Any) -> Response:
         """Describe the behavior, if there is one."""
@@ -81,7 +81,11 @@ class BehaviorView(APIView):
 
     def http_method_not_allowed(self, request: Any, *args: Any, **kwargs: Any) -> Response:
         """Answer 405 if the path is a behavior, and 404 otherwise."""
-        raise MethodNotAllowed(request.method) if REGISTRY.get(self.path) else nothing_at(request.path)
+        raise (
+            MethodNotAllowed(request.method)
+            if REGISTRY.get(self.path)
+            else build_unknown_path_refusal(request.path)
+        )
 
 
 class RootView(APIRootView):
@@ -109,24 +113,25 @@ class CatalogueView(APIView):
         return Response(
             {
                 "behaviors": [
-                    entry_of(entry) | {"allowed": can_invoke(identity, entry.path)} for entry in REGISTRY
+                    build_catalogue_entry(entry) | {"allowed": can_invoke(identity, entry.path)}
+                    for entry in REGISTRY
                 ]
             }
         )
 
 
-def entry_of(entry: Behavior) -> CatalogueEntry:
+def build_catalogue_entry(entry: Behavior) -> CatalogueEntry:
     """Return the entry of a behavior in the list."""
     return {
         "path": entry.path,
-        "request": schema_of(entry.request),
-        "response": schema_of(entry.response, mode="serialization"),
+        "request": build_message_schema(entry.request),
+        "response": build_message_schema(entry.response, mode="serialization"),
         "doc": entry.doc,
     }
 
 
 @cache
-def schema_of(message: type[BaseModel], mode: Any = "validation") -> dict[str, Any]:
+def build_message_schema(message: type[BaseModel], mode: Any = "validation") -> dict[str, Any]:
     """Return the JSON Schema of a message, with the member names that are sent.
 
     `./dms actor cmd` reads the whole list for each call.

@@ -23,7 +23,7 @@ from rest_framework.renderers import BrowsableAPIRenderer, JSONRenderer
 from rest_framework.request import Request
 
 from dmsweb.api.lists import CheckedFilters
-from dmsweb.api.topics import OTHER, TOPICS, topic_of
+from dmsweb.api.topics import OTHER, TOPICS, get_api_topic
 from node.pages.api_forms import ApiForm, build_api_url
 
 
@@ -38,14 +38,14 @@ class Negotiation(DefaultContentNegotiation):
             "Java/"
         )
         if program and "*/*" in accepted and "format" not in request.query_params:
-            renderers = [one for one in renderers if not isinstance(one, BrowsableAPIRenderer)]
+            renderers = [renderer for renderer in renderers if not isinstance(renderer, BrowsableAPIRenderer)]
         try:
             return super().select_renderer(request, renderers, format_suffix)
         except NotAcceptable:
             return renderers[0], renderers[0].media_type
 
 
-def _offers(view: Any, request: Request) -> list[ApiForm]:
+def _list_offers(view: Any, request: Request) -> list[ApiForm]:
     """Return what a person may send to a view that has `offers`."""
     return (
         list(view.list_api_forms(request))
@@ -60,7 +60,9 @@ class Metadata(SimpleMetadata):
     def determine_metadata(self, request: Request, view: Any) -> dict[str, Any]:
         """Describe the address."""
         actions = {
-            one.method: one.body.model_json_schema() for one in _offers(view, request) if not one.address
+            offer.method: offer.body.model_json_schema()
+            for offer in _list_offers(view, request)
+            if not offer.address
         }
         return {**super().determine_metadata(request, view), **({"actions": actions} if actions else {})}
 
@@ -97,49 +99,57 @@ class Pages(BrowsableAPIRenderer):
             "status": HTTPStatus(response.status_code),
             "headers": headers,
             "content": "" if data is None else self.get_content(JSONRenderer(), data, None, renderer_context),
-            "offers": _offers(view, request) if usable else [],
-            "filters": _filters(view, request) if listing else None,
-            "links": _links(view, request, data) if read else {},
+            "offers": _list_offers(view, request) if usable else [],
+            "filters": _build_filter_form(view, request) if listing else None,
+            "links": _build_links(view, request, data) if read else {},
             "next": data.get("next") if read and "total" in data else None,
         }
 
 
-def _links(view: Any, request: Request, data: Mapping[str, Any]) -> dict[str, dict[str, str]]:
+def _build_links(view: Any, request: Request, data: Mapping[str, Any]) -> dict[str, dict[str, str]]:
     """Return where an answer leads, under headings: resources, behaviors, the rows of a list, or the parts of a row."""
     if hasattr(view, "api_root_dict"):
-        return _by_topic(data)
+        return _group_by_topic(data)
     if "behaviors" in data:
-        paths = (one["path"] for one in data["behaviors"] if one["allowed"] and "{" not in one["path"])
-        return _by_topic({path: build_api_url(request, "behavior", path[1:]) for path in paths})
+        paths = (
+            behavior["path"]
+            for behavior in data["behaviors"]
+            if behavior["allowed"] and "{" not in behavior["path"]
+        )
+        return _group_by_topic({path: build_api_url(request, "behavior", path[1:]) for path in paths})
     if not hasattr(view, "get_extra_actions"):
         return {}
     key = view.kwargs.get(view.lookup_url_kwarg or view.lookup_field)
     links = {
-        build_api_url(request, f"{view.basename}-{one.url_name}", *([key] if key else [])): one.url_path
-        for one in view.get_extra_actions()
-        if "get" in one.mapping and one.detail == view.detail and view.action in ("list", "retrieve")
+        build_api_url(request, f"{view.basename}-{action.url_name}", *([key] if key else [])): action.url_path
+        for action in view.get_extra_actions()
+        if "get" in action.mapping and action.detail == view.detail and view.action in ("list", "retrieve")
     }
     rows = {}
     if view.action == "list" and hasattr(view, "retrieve"):
         lookup = view.lookup_url_kwarg or view.lookup_field
-        member = view.queryset.model._meta.pk.name if lookup == "pk" else lookup
+        key_field = view.queryset.model._meta.pk.name if lookup == "pk" else lookup
         for row in data["items"]:
             name = row.get("name") or ""
             label = (
-                name if name == row[member] else f"{name} ({row[member]!s:.8})" if name else str(row[member])
+                name
+                if name == row[key_field]
+                else f"{name} ({row[key_field]!s:.8})"
+                if name
+                else str(row[key_field])
             )
-            rows[build_api_url(request, f"{view.basename}-detail", row[member])] = label
-    return {heading: found for heading, found in (("More", links), ("Rows", rows)) if found}
+            rows[build_api_url(request, f"{view.basename}-detail", row[key_field])] = label
+    return {heading: group for heading, group in (("More", links), ("Rows", rows)) if group}
 
 
-def _by_topic(addresses: Mapping[str, str]) -> dict[str, dict[str, str]]:
-    found: dict[str, dict[str, str]] = {topic.name: {} for topic in (*TOPICS, OTHER)}
+def _group_by_topic(addresses: Mapping[str, str]) -> dict[str, dict[str, str]]:
+    groups: dict[str, dict[str, str]] = {topic.name: {} for topic in (*TOPICS, OTHER)}
     for path, address in addresses.items():
-        found[topic_of(path).name][address] = path
-    return {heading: links for heading, links in found.items() if links}
+        groups[get_api_topic(path).name][address] = path
+    return {heading: links for heading, links in groups.items() if links}
 
 
-def _filters(view: Any, request: Request) -> forms.Form:
+def _build_filter_form(view: Any, request: Request) -> forms.Form:
     """Return the form of a list's search, order and filters. No field of it reads rows."""
     filters = CheckedFilters().get_filterset(request, view.get_queryset(), view)
     order = [(sign + name,) * 2 for name in getattr(view, "ordering_fields", ()) for sign in ("", "-")]

@@ -18,7 +18,7 @@ Application = Callable[[Any, Any, Any], Awaitable[None]]
 Read = TypeVar("Read")
 
 
-class BodyRefused(Exception):
+class BodyRefusedError(Exception):
     """The body is too large or too slow; `BodyLimit` answers with the refusal."""
 
     def __init__(self, refusal: Refusal) -> None:
@@ -26,7 +26,7 @@ class BodyRefused(Exception):
         self.refusal = refusal
 
 
-async def body_of(receive: Receive) -> bytes | None:
+async def read_asgi_body(receive: Receive) -> bytes | None:
     """Return the whole body (`BodyLimit` limits it), or None if the sender has disconnected."""
     parts: list[bytes] = []
     while True:
@@ -38,67 +38,67 @@ async def body_of(receive: Receive) -> bytes | None:
             return b"".join(parts)
 
 
-def replayed(body: bytes, receive: Receive) -> Receive:
+def replay_body(body: bytes, receive: Receive) -> Receive:
     """Return a `receive` that gives the body again, and then whatever else arrives."""
     unread = [{"type": "http.request", "body": body, "more_body": False}]
 
-    async def again() -> MutableMapping[str, Any]:
+    async def receive_again() -> MutableMapping[str, Any]:
         return unread.pop() if unread else await receive()
 
-    return again
+    return receive_again
 
 
-async def in_time(reading: Awaitable[Read], within_s: float) -> Read:
-    """Return the result of `reading` a body; raise BodyRefused if the sender takes longer than `within_s`."""
+async def read_with_timeout(reading: Awaitable[Read], within_s: float) -> Read:
+    """Return the result of `reading` a body; raise BodyRefusedError if the sender takes longer than `within_s`."""
     try:
         async with asyncio.timeout(within_s):
             return await reading
     except TimeoutError:
         detail = f"the body has not arrived within {within_s:g} s"
-        raise BodyRefused(Refusal("request_timeout", detail, status=408, hint="send it again")) from None
+        raise BodyRefusedError(Refusal("request_timeout", detail, status=408, hint="send it again")) from None
 
 
 class BodyLimit:
-    """ASGI middleware that refuses a body as soon as it is too large, and answers for every `BodyRefused`.
+    """ASGI middleware that refuses a body as soon as it is too large, and answers for every `BodyRefusedError`.
 
-    For a body of more than `most` bytes, `larger` is asked once how many its request may have.
+    For a body of more than `max_bytes` bytes, `larger` is asked once how many its request may have.
     """
 
     def __init__(
         self,
         application: Application,
-        most: int = NUMBERS.request_max_bytes,
+        max_bytes: int = NUMBERS.request_max_bytes,
         *,
         larger: Callable[[Scope], Awaitable[int]] | None = None,
     ) -> None:
         self._application = application
-        self._most = most
-        self._larger = larger
+        self._max_bytes = max_bytes
+        self._get_larger_limit = larger
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass the request on, and count the bytes of its body."""
         if scope["type"] != "http":
             await self._application(scope, receive, send)
             return
-        most, larger, seen, started = self._most, self._larger, 0, False
+        max_bytes, larger, seen, started = self._max_bytes, self._get_larger_limit, 0, False
 
         async def check(size: int) -> None:
-            nonlocal most, larger
-            if size > most and larger is not None:
-                most, larger = max(most, await larger(scope)), None
-            if size > most:
-                detail = f"the body has at least {size} bytes, but the limit is {most}"
+            nonlocal max_bytes, larger
+            if size > max_bytes and larger is not None:
+                max_bytes, larger = max(max_bytes, await larger(scope)), None
+            if size > max_bytes:
+                detail = f"the body has at least {size} bytes, but the limit is {max_bytes}"
                 hint = "split it into smaller requests"
-                raise BodyRefused(Refusal("request_too_large", detail, status=413, hint=hint))
+                raise BodyRefusedError(Refusal("request_too_large", detail, status=413, hint=hint))
 
-        async def counted() -> MutableMapping[str, Any]:
+        async def receive_counted() -> MutableMapping[str, Any]:
             nonlocal seen
             message = await receive()
             seen += len(message.get("body", b""))
             await check(seen)
             return message
 
-        async def watched(message: MutableMapping[str, Any]) -> None:
+        async def send_tracked(message: MutableMapping[str, Any]) -> None:
             nonlocal started
             started = True
             await send(message)
@@ -106,10 +106,10 @@ class BodyLimit:
         try:
             declared = dict(scope["headers"]).get(b"content-length", b"")
             await check(int(declared) if declared.isdigit() else 0)
-            await self._application(scope, counted, watched)
-        except BodyRefused as fault:
+            await self._application(scope, receive_counted, send_tracked)
+        except BodyRefusedError as error:
             if not started:
-                await refuse(send, fault.refusal)
+                await send_asgi_refusal(send, error.refusal)
 
 
 class BodyLength:
@@ -122,12 +122,12 @@ class BodyLength:
         """Pass the request on, a chunked one after its whole body has arrived."""
         if b"transfer-encoding" not in dict(scope["headers"]):
             await self._application(scope, receive, send)
-        elif (body := await body_of(receive)) is not None:
+        elif (body := await read_asgi_body(receive)) is not None:
             headers = [*scope["headers"], (b"content-length", b"%d" % len(body))]
-            await self._application({**scope, "headers": headers}, replayed(body, receive), send)
+            await self._application({**scope, "headers": headers}, replay_body(body, receive), send)
 
 
-async def refuse(send: Send, refusal: Refusal) -> None:
+async def send_asgi_refusal(send: Send, refusal: Refusal) -> None:
     """Answer with a problem document, and close the connection: the body may still be on its way."""
     headers = [(b"content-type", b"application/problem+json"), (b"connection", b"close")]
     await send({"type": "http.response.start", "status": refusal.status, "headers": headers})

@@ -27,7 +27,7 @@ from deployments.selectors import build_instances_filter
 from node.actors.rules.parsing import INTEGER_MAX
 
 
-def _refusal(reasons: tuple[Reason, ...]) -> Refusal:
+def _build_refusal(reasons: tuple[Reason, ...]) -> Refusal:
     return Refusal(
         "invalid_request",
         "; ".join(reason.message for reason in reasons),
@@ -105,19 +105,21 @@ class CheckedFilters(DjangoFilterBackend):  # type: ignore[misc]
         if filters is None:
             return queryset
         if not filters.is_valid():
-            raise _refusal(tuple(_reasons(filters)))
+            raise _build_refusal(tuple(_list_filter_errors(filters)))
         rows: QuerySet[Any] = filters.qs
         return rows
 
 
-def _reasons(filters: FilterSet) -> Iterator[Reason]:
+def _list_filter_errors(filters: FilterSet) -> Iterator[Reason]:
     for name, messages in filters.form.errors.items():
-        given = str(filters.data.get(name, ""))[:80]
+        submitted = str(filters.data.get(name, ""))[:80]
         choices = [str(value) for value, _ in getattr(filters.form.fields[name], "choices", ()) if value]
         if choices:
-            yield Reason("filter", f"{name} cannot be {given!r}", name, hint=f"one of: {', '.join(choices)}")
+            yield Reason(
+                "filter", f"{name} cannot be {submitted!r}", name, hint=f"one of: {', '.join(choices)}"
+            )
         else:
-            yield Reason("filter", f"{name} {given!r}: {' '.join(map(str, messages))}", name)
+            yield Reason("filter", f"{name} {submitted!r}: {' '.join(map(str, messages))}", name)
 
 
 class CheckedOrder(OrderingFilter):
@@ -128,9 +130,11 @@ class CheckedOrder(OrderingFilter):
         valid: list[str] = super().remove_invalid_fields(queryset, fields, view, request)
         wrong = [str(field)[:80] for field in fields if field not in valid]
         if wrong:
-            known = [name for name, _ in self.get_valid_fields(queryset, view, {"request": request})]
+            sortable = [name for name, _ in self.get_valid_fields(queryset, view, {"request": request})]
             message = f"this list cannot be sorted by {', '.join(wrong)}"
-            raise _refusal((Reason("ordering", message, "ordering", hint=f"one of: {', '.join(known)}"),))
+            raise _build_refusal(
+                (Reason("ordering", message, "ordering", hint=f"one of: {', '.join(sortable)}"),)
+            )
         return valid
 
 

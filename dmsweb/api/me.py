@@ -19,9 +19,9 @@ from capabilities.models import AuditEntry, Token
 from capabilities.selectors import list_held_tokens, list_visible_audit_entries, list_visible_tokens
 from capabilities.services import is_root
 from dmsweb.accounts.models import ApiToken
-from dmsweb.accounts.roles import role_of
+from dmsweb.accounts.roles import get_role_name
 from dmsweb.accounts.token.behaviors import TokenNewRequest
-from dmsweb.accounts.token.services import tokens_live
+from dmsweb.accounts.token.services import list_valid_api_tokens
 from dmsweb.api.lists import TimeFilter
 from node.actors.rules.shapes import build_annotation_schema
 from node.pages.rest_actions import (
@@ -59,7 +59,7 @@ class MeView(APIView):
         caller: Caller = {
             "name": request.user.get_username(),
             "did": identity.did,
-            "role": role_of(identity),
+            "role": get_role_name(identity),
             "root": root,
             "capabilities": ["/"] if root else sorted(held),
         }
@@ -104,7 +104,7 @@ class ApiTokenViewSet(Verbs, mixins.ListModelMixin):
 
     def get_queryset(self) -> QuerySet[ApiToken]:
         """Return the caller's tokens, newest first."""
-        return tokens_live(self.request.user)  # type: ignore[arg-type]
+        return list_valid_api_tokens(self.request.user)  # type: ignore[arg-type]
 
     def row(self) -> RequestFields:
         """Name one of the caller's own tokens."""
@@ -113,9 +113,9 @@ class ApiTokenViewSet(Verbs, mixins.ListModelMixin):
     @extend_schema(responses={201: TokenMadeSerializer})
     def create(self, request: Request) -> Response:
         """Create a token. The member `token` has its text, which is not stored."""
-        made = invoke_as_rest_caller(request, NEW, read_json_body(request)).wire()
-        shown = {"token": made["Token"], "token_key": made["Key"], "name": made["Name"]}
-        return Response(shown | {"expiry": made.get("ExpiresAt")}, status=201)
+        created = invoke_as_rest_caller(request, NEW, read_json_body(request)).wire()
+        body = {"token": created["Token"], "token_key": created["Key"], "name": created["Name"]}
+        return Response(body | {"expiry": created.get("ExpiresAt")}, status=201)
 
 
 class GrantSerializer(serializers.ModelSerializer[Token]):
@@ -173,8 +173,8 @@ class AuditSerializer(serializers.ModelSerializer[AuditEntry]):
     def get_actor_name(self, row: AuditEntry) -> str:
         """Return the invoker's name. One query gets the names of a whole page."""
         if self._names is None:
-            whole = self.parent.instance if isinstance(self.parent, serializers.ListSerializer) else None
-            self._names = load_names_by_did(one.actor for one in whole or [row])
+            page = self.parent.instance if isinstance(self.parent, serializers.ListSerializer) else None
+            self._names = load_names_by_did(entry.actor for entry in page or [row])
         return self._names.get(row.actor, "")
 
 

@@ -27,8 +27,8 @@ def keep_misnamed(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
     """Add the misnamed members to the answers of their operations."""
     schemas = result["components"]["schemas"]
     for (method, path), name in MISNAMED.items():
-        answers = result["paths"][f"/api/v1/{path}"][method]["responses"]
-        body = answers["201" if method == "post" else "200"]["content"]["application/json"]
+        responses = result["paths"][f"/api/v1/{path}"][method]["responses"]
+        body = responses["201" if method == "post" else "200"]["content"]["application/json"]
         body["schema"] = body["schema"] | {
             "properties": dict.fromkeys(schemas[name]["properties"], NEVER_SENT)
         }

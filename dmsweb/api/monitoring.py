@@ -18,7 +18,7 @@ from rest_framework.views import APIView
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from dmsweb.database.schema import is_current
+from dmsweb.database.schema import is_schema_current
 from node.broker import create_redis_client
 from node.pages.rest_actions import invoke_as_rest_caller
 from node.status.behaviors import MetricsResponse
@@ -38,12 +38,12 @@ def livez(request: HttpRequest) -> HttpResponse:
 @never_cache
 def readyz(request: HttpRequest) -> HttpResponse:
     """Say whether the site is ready: status 200, or 503 with the reason of each failed check."""
-    checks = {"database": _database(), "broker": _broker(), "migrations": _migrations()}
+    checks = {"database": _check_database(), "broker": _check_broker(), "migrations": _check_migrations()}
     ready = all(check["ok"] for check in checks.values())
     return JsonResponse({"ready": ready, "checks": checks}, status=200 if ready else 503)
 
 
-def _database() -> dict[str, Any]:
+def _check_database() -> dict[str, Any]:
     for alias in settings.DATABASES:
         try:
             with connections[alias].cursor() as cursor:
@@ -53,7 +53,7 @@ def _database() -> dict[str, Any]:
     return {"ok": True}
 
 
-def _broker() -> dict[str, Any]:
+def _check_broker() -> dict[str, Any]:
     try:
         with create_redis_client(NUMBERS.ready_check_timeout_s) as client:
             client.ping()
@@ -62,8 +62,8 @@ def _broker() -> dict[str, Any]:
     return {"ok": True}
 
 
-def _migrations() -> dict[str, Any]:
-    if not _migrated and is_current():
+def _check_migrations() -> dict[str, Any]:
+    if not _migrated and is_schema_current():
         _migrated.append(True)
     if _migrated:
         return {"ok": True}
@@ -81,6 +81,6 @@ class MetricsView(APIView):
     @extend_schema(exclude=True)
     def get(self, request: Request) -> HttpResponse:
         """Return the metrics; a caller without the capability gets a problem document."""
-        answer = invoke_as_rest_caller(request, PATH, {})
-        assert isinstance(answer, MetricsResponse)
-        return HttpResponse(answer.text, content_type=CONTENT_TYPE_LATEST)
+        response = invoke_as_rest_caller(request, PATH, {})
+        assert isinstance(response, MetricsResponse)
+        return HttpResponse(response.text, content_type=CONTENT_TYPE_LATEST)

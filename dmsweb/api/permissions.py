@@ -24,9 +24,9 @@ class Holds(BasePermission):
         """Say whether the caller is logged in; raise Refusal if they lack the capability, or the address has a NUL."""
         if not (request.user and request.user.is_authenticated):
             return False
-        if fault := find_unstorable_value({"address": request.path, **dict(request.query_params.lists())}):
-            raise Refusal("invalid_request", f"{fault.path}: {fault.message}", reasons=(fault,))
-        path = capability_of(view, request.method or "")
+        if problem := find_unstorable_value({"address": request.path, **dict(request.query_params.lists())}):
+            raise Refusal("invalid_request", f"{problem.path}: {problem.message}", reasons=(problem,))
+        path = find_required_capability(view, request.method or "")
         identity = get_caller_identity(request)
         if path is None:
             scope = get_api_scope(identity)
@@ -44,12 +44,14 @@ class Holds(BasePermission):
         return True
 
 
-def capability_of(view: Any, method: str) -> str | None:
+def find_required_capability(view: Any, method: str) -> str | None:
     """Return the capability that a request needs: empty if the view or a behavior checks it, None if it names none."""
     if method == "OPTIONS" or getattr(view, "action", None) in getattr(view, "verbs", ()):
         return ""
-    named = getattr(view, "capability", None)
-    if isinstance(named, dict):
-        found: str | None = named.get(getattr(view, "action", None) or method.lower(), named.get(""))
-        return found
-    return named
+    declared = getattr(view, "capability", None)
+    if isinstance(declared, dict):
+        capability: str | None = declared.get(
+            getattr(view, "action", None) or method.lower(), declared.get("")
+        )
+        return capability
+    return declared

@@ -30,7 +30,7 @@ HINTS = {
 
 def handle(error: Exception, context: dict[str, object]) -> Response:
     """Turn any exception of a REST view into a problem document, and log unexpected ones."""
-    refusal = of(error)
+    refusal = convert_to_refusal(error)
     headers = {}
     wait = getattr(error, "wait", None)
     if wait or refusal.status == HTTPStatus.TOO_MANY_REQUESTS:
@@ -41,12 +41,12 @@ def handle(error: Exception, context: dict[str, object]) -> Response:
     return Response(refusal.to_problem(), status=refusal.status, headers=headers, content_type=CONTENT_TYPE)
 
 
-def of(error: Exception) -> Refusal:
+def convert_to_refusal(error: Exception) -> Refusal:
     """Return the refusal for an exception; log unexpected exceptions."""
     if isinstance(error, Refusal):
         return error
-    if isinstance(told := getattr(error, "refusal", None), Refusal):
-        return told
+    if isinstance(refusal := getattr(error, "refusal", None), Refusal):
+        return refusal
     if isinstance(error, Http404):
         return Refusal("not_found", str(error) or "this address does not exist", status=404)
     if isinstance(error, PermissionDenied):
@@ -54,7 +54,7 @@ def of(error: Exception) -> Refusal:
     if isinstance(error, SuspiciousOperation):
         return Refusal("invalid_request", str(error))
     if isinstance(error, exceptions.APIException):
-        return _of_framework(error)
+        return _convert_api_exception(error)
     if full := find_disk_full_refusal(error):
         logger.warning("%s: %s", full.detail, full.hint)
         return full
@@ -69,12 +69,12 @@ def of(error: Exception) -> Refusal:
     )
 
 
-def answer(refusal: Refusal) -> JsonResponse:
+def build_problem_response(refusal: Refusal) -> JsonResponse:
     """Return a refusal as a response, for use outside of REST views."""
     return JsonResponse(refusal.to_problem(), status=refusal.status, content_type=CONTENT_TYPE)
 
 
-def nothing_at(path: str) -> Refusal:
+def build_unknown_path_refusal(path: str) -> Refusal:
     """Return the refusal for a path below /api/ that does not exist."""
     hint = "/api/v1/ lists the resources, /api/v1/behaviors/ the behaviors, /api/docs/ everything"
     return Refusal("not_found", f"there is nothing at {path[:200]}", status=404, hint=hint)
@@ -83,12 +83,12 @@ def nothing_at(path: str) -> Refusal:
 @csrf_exempt
 def not_found_view(request: HttpRequest, path: str = "") -> JsonResponse:
     """Answer for a path below /api/ that does not exist."""
-    return answer(nothing_at(request.path))
+    return build_problem_response(build_unknown_path_refusal(request.path))
 
 
-def _of_framework(error: exceptions.APIException) -> Refusal:
+def _convert_api_exception(error: exceptions.APIException) -> Refusal:
     code = error.default_code if isinstance(error.default_code, str) else "error"
-    reasons = tuple(_reasons(error.detail))
+    reasons = tuple(_flatten_reasons(error.detail))
     detail = "; ".join(reason.message for reason in reasons) or str(error)
     names = {"not_authenticated": "not_authenticated", "authentication_failed": "not_authenticated"}
     shown = reasons if isinstance(error, exceptions.ValidationError) else ()
@@ -101,13 +101,13 @@ def _of_framework(error: exceptions.APIException) -> Refusal:
     )
 
 
-def _reasons(detail: Any, path: str = "") -> list[Reason]:
+def _flatten_reasons(detail: Any, path: str = "") -> list[Reason]:
     if isinstance(detail, dict):
         return [
             reason
             for key, value in detail.items()
-            for reason in _reasons(value, f"{path}.{key}" if path else str(key))
+            for reason in _flatten_reasons(value, f"{path}.{key}" if path else str(key))
         ]
     if isinstance(detail, list):
-        return [reason for value in detail for reason in _reasons(value, path)]
+        return [reason for value in detail for reason in _flatten_reasons(value, path)]
     return [Reason(str(getattr(detail, "code", "invalid")), str(detail), path)]

@@ -6,7 +6,7 @@ import re
 from urllib.parse import unquote
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.api.limits import Application, Receive, Scope, Send, refuse
+from dmsweb.api.limits import Application, Receive, Scope, Send, send_asgi_refusal
 
 ORIGIN = re.compile(rb"https?://[^/]*", re.IGNORECASE)
 
@@ -23,13 +23,13 @@ class RequestHead:
             if origin := ORIGIN.match(scope["raw_path"]):  # a server must accept a whole URL as the target
                 path = scope["raw_path"][origin.end() :] or b"/"
                 scope = {**scope, "raw_path": path, "path": unquote(path.decode("ascii"))}
-            if refusal := _refusal_of(scope):
-                await refuse(send, refusal)
+            if refusal := _find_refusal(scope):
+                await send_asgi_refusal(send, refusal)
                 return
         await self._application(scope, receive, send)
 
 
-def _refusal_of(scope: Scope) -> Refusal | None:
+def _find_refusal(scope: Scope) -> Refusal | None:
     # A service behind the site could believe the other length, and read the rest as a further request.
     if {b"content-length", b"transfer-encoding"} <= {name for name, _ in scope["headers"]}:
         detail = "the request has both Content-Length and Transfer-Encoding"

@@ -11,7 +11,7 @@ from pydantic.json_schema import models_json_schema
 from capabilities.rules.refusal import ReasonDocument
 from dmsweb.api.answers.shapes import RESULT_OF, SCHEMAS
 from dmsweb.api.problems import CONTENT_TYPE
-from dmsweb.api.topics import TOPICS, topic_of
+from dmsweb.api.topics import TOPICS, get_api_topic
 from node.actors.impact import WATCHES
 from node.actors.registry import REGISTRY, Behavior
 from node.actors.rules import impact
@@ -64,8 +64,8 @@ class Operations(AutoSchema):
         """Return the operation, which may always answer with a problem document."""
         operation = super().get_operation(*args, **kwargs)
         if operation is not None:
-            if self._verb:
-                self._describe_verb(operation, self._verb)
+            if self._command:
+                self._describe_command(operation, self._command)
             operation["responses"]["default"] = REFUSED
         return operation
 
@@ -74,56 +74,62 @@ class Operations(AutoSchema):
         return getattr(self.view, "action", "")
 
     @property
-    def _verb(self) -> BehaviorAction | None:
+    def _command(self) -> BehaviorAction | None:
         return self.view.verbs.get(self._action) if isinstance(self.view, Verbs) else None
 
     def get_tags(self) -> list[str]:
         """Return the topic."""
-        return [topic_of(self.path.removeprefix(PREFIX)).name]
+        return [get_api_topic(self.path.removeprefix(PREFIX)).name]
 
     def get_description(self) -> str:  # type: ignore[override]
         """Return the docstring of the view; for a verb, that of its behavior."""
-        if self._verb is None:
+        if self._command is None:
             return super().get_description()
-        paths = " or ".join(f"`{path}`" for path in self._verb.paths)
-        return f"{self._verb.doc}\n\nInvokes {paths}, and needs that capability."
+        paths = " or ".join(f"`{path}`" for path in self._command.paths)
+        return f"{self._command.doc}\n\nInvokes {paths}, and needs that capability."
 
     def get_summary(self) -> str:
         """Return the first sentence of the description, unless that is about the whole resource."""
         if self._action not in ("list", "retrieve"):
-            return _summary(self.get_description())
+            return _extract_summary(self.get_description())
         rows = self.path.removeprefix(PREFIX).split("/")[1]
         rows = PLURALS.get(rows, rows.replace("-", " "))
         return f"List {rows}" if self._action == "list" else f"Show one of the {rows}"
 
     def get_operation_id(self) -> str:
         """Return the library's name, but end that of an action with the action."""
-        found = super().get_operation_id()
-        return found.removesuffix("_create") if self._verb and self._action not in STANDARD_ACTIONS else found
+        operation_id = super().get_operation_id()
+        return (
+            operation_id.removesuffix("_create")
+            if self._command and self._action not in STANDARD_ACTIONS
+            else operation_id
+        )
 
     def get_request_serializer(self) -> Any:
         """Return the serializer of the body. A verb has a message instead."""
-        return None if self._verb else super().get_request_serializer()
+        return None if self._command else super().get_request_serializer()
 
     def get_filter_backends(self) -> list[Any]:
         """Return the filters, which only the list of a resource and its export have."""
         return list(self.view.filter_backends) if self._action in ("list", "export") else []
 
-    def _describe_verb(self, operation: dict[str, Any], verb: BehaviorAction) -> None:
+    def _describe_command(self, operation: dict[str, Any], command: BehaviorAction) -> None:
         body = self.view.body(self._action).model_json_schema(ref_template=REFERENCE)
         # The behavior's own request brings the same definitions into the document.
         body.pop("$defs", None)
         if self._action == "destroy":
-            asked = body["properties"].items()
-            operation["parameters"] += [{"name": name, "in": "query", "schema": one} for name, one in asked]
+            properties = body["properties"].items()
+            operation["parameters"] += [
+                {"name": name, "in": "query", "schema": field_schema} for name, field_schema in properties
+            ]
             return
         operation["requestBody"] = {"required": "required" in body, "content": {JSON: {"schema": body}}}
-        if verb.body and not verb.others:
+        if command.body and not command.others:
             return
         action, self.view.action = self._action, "retrieve"
         row = self.resolve_serializer(self.view.get_serializer(), "response").ref
         self.view.action = action
-        result = {"result": RESULT | {RESULT_OF: verb.paths}}
+        result = {"result": RESULT | {RESULT_OF: command.paths}}
         schema = {"allOf": [row, {"type": "object", "required": ["result"], "properties": result}]}
         done = {"content": {JSON: {"schema": schema}}}
         place = {"headers": LOCATION} if action == "create" else {}
@@ -134,7 +140,7 @@ class Operations(AutoSchema):
         }
 
 
-def _summary(text: str) -> str:
+def _extract_summary(text: str) -> str:
     """Return the first sentence of a text, up to a colon or a semicolon."""
     return re.split(r"[.:;](?: |$)", " ".join(text.split()), maxsplit=1)[0]
 
@@ -160,18 +166,18 @@ def add_behaviors(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
         response = references[entry.response, "serialization"]
         if entry.path in WATCHES:
             schemas[response["$ref"].rpartition("/")[2]]["properties"][impact.FIELD] = AFFECTED_WORK
-        paths[f"{PREFIX}{entry.path}"] = {"post": _operation(entry, request, response)}
+        paths[f"{PREFIX}{entry.path}"] = {"post": _build_operation(entry, request, response)}
     result["tags"] = [{"name": topic.name, "description": topic.description} for topic in TOPICS]
     return result
 
 
-def _operation(entry: Behavior, request: Any, response: Any) -> dict[str, Any]:
+def _build_operation(entry: Behavior, request: Any, response: Any) -> dict[str, Any]:
     named = {"parameters": [ENSEMBLE_ID]} if "{id}" in entry.path else {}
     return named | {
         "operationId": entry.path.strip("/").replace("/", "_").replace("{id}", "id"),
-        "summary": _summary(entry.doc),
+        "summary": _extract_summary(entry.doc),
         "description": f"{entry.doc}\n\nNeeds the capability `{entry.path}`.",
-        "tags": [topic_of(entry.path).name],
+        "tags": [get_api_topic(entry.path).name],
         "requestBody": {"content": {JSON: {"schema": request}}},
         "security": [{"bearerToken": []}, {"cookieAuth": []}],
         "responses": {

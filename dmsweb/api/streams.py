@@ -15,25 +15,25 @@ from django.http import HttpRequest, HttpResponseBase
 from capabilities.connections import close_database_connection
 from deployments.access.sharing.checks import AccessCheck, CheckedStream
 from dmsweb.api.limits import Application, Receive, Scope, Send
-from dmsweb.sockets.access import Entrance, entrance_of
-from dmsweb.sockets.watch import Lapsed, look_at, watched
+from dmsweb.sockets.access import UserAccess, get_request_access
+from dmsweb.sockets.watch import AccessEndedError, build_access_recheck, cancel_when_access_ends
 
 logger = logging.getLogger(__name__)
-# The key under which the scope of a request has its `Right`, if the response is a stream.
+# The key under which the scope of a request has its `StreamAccess`, if the response is a stream.
 RIGHT = "dmsweb.right"
 Message = MutableMapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Right:
+class StreamAccess:
     """The caller of a stream, and the check that they must keep passing."""
 
-    who: Entrance
+    who: UserAccess
     check: AccessCheck
 
 
 class StreamRightMiddleware:
-    """Django middleware that tells `Streams` whose right a `CheckedStream` needs."""
+    """Django middleware that tells `StreamDisconnectMiddleware` whose right a `CheckedStream` needs."""
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self.get_response = get_response
@@ -41,12 +41,12 @@ class StreamRightMiddleware:
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         response = self.get_response(request)
         if isinstance(response, CheckedStream) and isinstance(request, ASGIRequest):
-            request.scope[RIGHT] = Right(entrance_of(request), response.check)  # type: ignore[index]
+            request.scope[RIGHT] = StreamAccess(get_request_access(request), response.check)  # type: ignore[index]
             close_database_connection()
         return response
 
 
-class Streams:
+class StreamDisconnectMiddleware:
     """ASGI middleware that decides when Django hears `http.disconnect`, upon which Django closes the response.
 
     Django hears it only after the response has begun. Before that it would drop the response without closing it, while
@@ -59,11 +59,11 @@ class Streams:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass the request on. `scope` must reach Django as the same object."""
-        begun = asyncio.Event()
+        started = asyncio.Event()
         more_body = True
         leaving: asyncio.Future[Message] | None = None
 
-        async def received() -> Message:
+        async def receive_deferred() -> Message:
             nonlocal more_body, leaving
             if more_body:
                 message = await receive()
@@ -71,28 +71,30 @@ class Streams:
                 return message
             leaving = asyncio.ensure_future(receive())
             try:
-                await begun.wait()
-                return await (_while_right(scope[RIGHT], leaving) if RIGHT in scope else leaving)
+                await started.wait()
+                return await (_wait_while_authorized(scope[RIGHT], leaving) if RIGHT in scope else leaving)
             finally:
                 leaving.cancel()
 
-        async def sent(message: Message) -> None:
-            begun.set()
+        async def send_tracked(message: Message) -> None:
+            started.set()
             if leaving is not None and leaving.done():
                 await (
                     asyncio.Future()
                 )  # Django cancels this at once, and reads nothing of a stream for nobody
             await send(message)
 
-        await self._application(scope, received, sent)
+        await self._application(scope, receive_deferred, send_tracked)
 
 
-async def _while_right(right: Right, leaving: Awaitable[Message]) -> Message:
-    look = look_at(right.who, right.check)
+async def _wait_while_authorized(access: StreamAccess, leaving: Awaitable[Message]) -> Message:
+    recheck = build_access_recheck(access.who, access.check)
     try:
         # Outside the request's context, the checks of all streams share a thread and its connection.
-        async with watched(lambda: Context().run(asyncio.ensure_future, look()), [right.who.user]):
+        async with cancel_when_access_ends(
+            lambda: Context().run(asyncio.ensure_future, recheck()), [access.who.user]
+        ):
             return await leaving
-    except Lapsed as why:
-        logger.info("a stream to %s is broken off: %s", right.who.identity, why.detail)
+    except AccessEndedError as error:
+        logger.info("a stream to %s is broken off: %s", access.who.identity, error.detail)
         return {"type": "http.disconnect"}

@@ -102,12 +102,12 @@ TOPICS = (
 OTHER = Topic("Other", "Operations that belong to no topic.", "")
 
 
-def topic_of(path: str) -> Topic:
+def get_api_topic(path: str) -> Topic:
     """Return the topic of a path below /api/v1/."""
-    found = [
+    matches = [
         (len(start), topic)
         for topic in TOPICS
         for start in topic.paths.split()
         if f"{path.strip('/')}/".startswith(f"{start}/")
     ]
-    return max(found, key=lambda pair: pair[0])[1] if found else OTHER
+    return max(matches, key=lambda pair: pair[0])[1] if matches else OTHER

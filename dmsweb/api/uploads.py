@@ -36,23 +36,23 @@ from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.storage.files.services import get_upload_store
 from dmsweb.api import problems
 from dmsweb.api.auth import BearerToken
-from dmsweb.api.limits import Application, BodyRefused, Receive, Scope, Send, in_time
+from dmsweb.api.limits import Application, BodyRefusedError, Receive, Scope, Send, read_with_timeout
 from dmsweb.api.parsing import FileParts
-from dmsweb.sockets.access import Entrance, entrance_of
-from dmsweb.sockets.watch import Lapsed, look_at, watched
+from dmsweb.sockets.access import UserAccess, get_request_access
+from dmsweb.sockets.watch import AccessEndedError, build_access_recheck, cancel_when_access_ends
 from node.actors.invocation import invoke
 
 ADD = "/dms/node/deployment/files/add"
 PATH = f"/api/v1{ADD}"
-KIND = b"application/octet-stream"
+CONTENT_TYPE = b"application/octet-stream"
 THREADS = 8
 # So much of a request goes to a thread at once. To wake one for each chunk costs as much as storing the chunk.
 BATCH_BYTES = 8 * BUNDLE_CHUNK_BYTES
 UPLOADS = SharedSupply("uploads", "uploads_at_once", "too_many_uploads", "try again when one has ended")
 
 
-class Uploads:
-    """ASGI middleware that takes the chunks in a body of `KIND`, and passes on all other requests."""
+class ChunkUploadMiddleware:
+    """ASGI middleware that takes the chunks in a body of `CONTENT_TYPE`, and passes on all other requests."""
 
     def __init__(self, application: Application) -> None:
         self._application = application
@@ -63,13 +63,13 @@ class Uploads:
         if scope["type"] != "http" or scope["path"] != PATH or scope["method"] != "POST":
             await self._application(scope, receive, send)
             return
-        if dict(scope["headers"]).get(b"content-type") != KIND:
+        if dict(scope["headers"]).get(b"content-type") != CONTENT_TYPE:
             await self._application(scope, receive, send)
             return
         loop = asyncio.get_running_loop()
         ended, size = False, 0
 
-        async def heard() -> MutableMapping[str, Any]:
+        async def receive_counted() -> MutableMapping[str, Any]:
             nonlocal ended, size
             message = await receive()
             size += len(message.get("body", b""))
@@ -77,58 +77,64 @@ class Uploads:
             return message
 
         try:
-            who, store = await loop.run_in_executor(self._threads, _allowed, scope)
+            access, store = await loop.run_in_executor(self._threads, _authorize_upload, scope)
             names: list[str] = []
-            with await UPLOADS.ahold_slot((who.identity.pk,)):
-                async with watched(look_at(who, partial(find_capability_refusal, path=ADD)), [who.user]):
-                    async for batch in _batches(chunks(heard)):
-                        names += await loop.run_in_executor(self._threads, _added, store, batch)
+            with await UPLOADS.ahold_slot((access.identity.pk,)):
+                async with cancel_when_access_ends(
+                    build_access_recheck(access, partial(find_capability_refusal, path=ADD)), [access.user]
+                ):
+                    async for batch in _batch_chunks(read_upload_chunks(receive_counted)):
+                        names += await loop.run_in_executor(self._threads, _store_chunks, store, batch)
         except Exception as error:  # noqa: BLE001 - `of` logs unexpected errors
-            refusal = problems.of(error)
-            with suppress(BodyRefused):
+            refusal = problems.convert_to_refusal(error)
+            with suppress(BodyRefusedError):
                 # A caller that still sends would not read the answer.
-                while not ended and not isinstance(error, Lapsed) and size <= NUMBERS.files_request_max_bytes:
-                    await in_time(heard(), NUMBERS.request_body_timeout_s)
-            await _answer(send, refusal.status, refusal.to_problem(), b"application/problem+json")
+                while (
+                    not ended
+                    and not isinstance(error, AccessEndedError)
+                    and size <= NUMBERS.files_request_max_bytes
+                ):
+                    await read_with_timeout(receive_counted(), NUMBERS.request_body_timeout_s)
+            await _send_json(send, refusal.status, refusal.to_problem(), b"application/problem+json")
             return
-        await _answer(send, 200, {"Parts": names}, b"application/json")
+        await _send_json(send, 200, {"Parts": names}, b"application/json")
 
 
-async def chunks(receive: Receive) -> AsyncIterator[bytes]:
+async def read_upload_chunks(receive: Receive) -> AsyncIterator[bytes]:
     """Yield the chunks of a body, each as soon as it is complete. Raise Refusal if the body is broken or too large."""
-    held: deque[memoryview] = deque()
-    seen, have, size, more = 0, 0, -1, True
+    buffer: deque[memoryview] = deque()
+    seen, buffered_bytes, size, more = 0, 0, -1, True
     while more:
-        message = await in_time(receive(), NUMBERS.request_body_timeout_s)
+        message = await read_with_timeout(receive(), NUMBERS.request_body_timeout_s)
         if message["type"] == "http.disconnect":
             raise Refusal("connection_lost", "the caller has left")
         more = bool(message.get("more_body"))
         data = message.get("body", b"")
-        held.append(memoryview(data))
-        have += len(data)
+        buffer.append(memoryview(data))
+        buffered_bytes += len(data)
         seen += len(data)
         if seen > NUMBERS.files_request_max_bytes:
-            most = NUMBERS.files_request_max_bytes
-            detail = f"the body has at least {seen} bytes, but the limit is {most}"
+            max_bytes = NUMBERS.files_request_max_bytes
+            detail = f"the body has at least {seen} bytes, but the limit is {max_bytes}"
             raise Refusal("request_too_large", detail, status=413, hint="split it into smaller requests")
         # Each chunk comes after its size, in four bytes.
-        while have >= (size if size >= 0 else 4):
+        while buffered_bytes >= (size if size >= 0 else 4):
             if size < 0:
-                size = int.from_bytes(_taken(held, 4), "big")
-                have -= 4
+                size = int.from_bytes(_take_bytes(buffer, 4), "big")
+                buffered_bytes -= 4
                 if size > BUNDLE_CHUNK_BYTES:
                     detail = f"a chunk has at most {BUNDLE_CHUNK_BYTES} bytes, not {size}"
                     raise Refusal("part_too_large", detail)
                 continue
-            yield _taken(held, size)
-            have, size = have - size, -1
-    if have or size >= 0:
+            yield _take_bytes(buffer, size)
+            buffered_bytes, size = buffered_bytes - size, -1
+    if buffered_bytes or size >= 0:
         raise Refusal("invalid_request", "the body ends in the middle of a chunk")
 
 
-async def _batches(found: AsyncIterator[bytes]) -> AsyncIterator[list[bytes]]:
+async def _batch_chunks(incoming: AsyncIterator[bytes]) -> AsyncIterator[list[bytes]]:
     batch, size = list[bytes](), 0
-    async for chunk in found:
+    async for chunk in incoming:
         batch.append(chunk)
         size += len(chunk)
         if size >= BATCH_BYTES or len(batch) >= CHUNKS_PER_REQUEST_MAX:
@@ -137,20 +143,20 @@ async def _batches(found: AsyncIterator[bytes]) -> AsyncIterator[list[bytes]]:
     yield batch
 
 
-def _taken(held: deque[memoryview], size: int) -> bytes:
-    """Take bytes from the beginning of `held`, and copy them only once."""
-    found = []
+def _take_bytes(buffer: deque[memoryview], size: int) -> bytes:
+    """Take bytes from the beginning of `buffer`, and copy them only once."""
+    pieces = []
     while size:
-        piece = held.popleft()
+        piece = buffer.popleft()
         if len(piece) > size:
-            held.appendleft(piece[size:])
+            buffer.appendleft(piece[size:])
             piece = piece[:size]
-        found.append(piece)
+        pieces.append(piece)
         size -= len(piece)
-    return b"".join(found)
+    return b"".join(pieces)
 
 
-def _allowed(scope: Scope) -> tuple[Entrance, FileStore]:
+def _authorize_upload(scope: Scope) -> tuple[UserAccess, FileStore]:
     """Return the caller's access and store; raise the refusal of the behavior if there is one."""
     try:
         plain = ASGIRequest(scope, io.BytesIO())
@@ -169,12 +175,12 @@ def _allowed(scope: Scope) -> tuple[Entrance, FileStore]:
             source=detect_request_source(request),
             remote_addr=get_caller_address(request),
         )
-        return entrance_of(request), get_upload_store(identity)
+        return get_request_access(request), get_upload_store(identity)
     finally:
         close_database_connection()
 
 
-def _added(store: FileStore, batch: list[bytes]) -> list[str]:
+def _store_chunks(store: FileStore, batch: list[bytes]) -> list[str]:
     """Store chunks. The site's storage has rows, and no request's end closes the connection of this thread."""
     try:
         return store.add_all(batch)
@@ -182,10 +188,10 @@ def _added(store: FileStore, batch: list[bytes]) -> list[str]:
         close_database_connection()
 
 
-async def _answer(send: Send, status: int, document: object, kind: bytes) -> None:
+async def _send_json(send: Send, status: int, document: object, content_type: bytes) -> None:
     body = json.dumps(document).encode()
     headers = [
-        (b"content-type", kind),
+        (b"content-type", content_type),
         (b"content-length", b"%d" % len(body)),
         (b"cache-control", b"no-store"),
     ]

@@ -19,7 +19,7 @@ from typing import IO, TypedDict
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.backup.contents import BEFORE_FORMAT_2, LeftOut, may_hold
+from dmsweb.backup.contents import BEFORE_FORMAT_2, BackupOmission, is_allowed_in_backup
 
 # Format 1 held a fixed list of folders, and did not say what it left out.
 FORMAT = 2
@@ -31,14 +31,14 @@ CHUNK = 1 << 20
 RESTORE_HINT = "use another backup, because the content of this one may be wrong"
 
 
-class Entry(TypedDict):
+class FileChecksum(TypedDict):
     """The size and the hash of a file in a backup."""
 
     size: int
     sha256: str
 
 
-class Manifest(TypedDict, total=False):
+class BackupManifest(TypedDict, total=False):
     """The first file of a backup of a site."""
 
     format: int
@@ -48,15 +48,15 @@ class Manifest(TypedDict, total=False):
     database: str
     migrations: dict[str, list[str]]
     logs: bool
-    left_out: list[LeftOut]
-    files: dict[str, Entry]
+    left_out: list[BackupOmission]
+    files: dict[str, FileChecksum]
     volumes: Sequence[Mapping[str, object]]
     snapshot: str
 
 
-def entries(files: Mapping[str, Path]) -> dict[str, Entry]:
+def compute_file_checksums(files: Mapping[str, Path]) -> dict[str, FileChecksum]:
     """Return the size and SHA-256 of every file, by its name in the archive. Raises OSError if one cannot be read."""
-    found: dict[str, Entry] = {}
+    checksums: dict[str, FileChecksum] = {}
     for name, path in files.items():
         digest = hashlib.sha256()
         size = 0
@@ -64,22 +64,22 @@ def entries(files: Mapping[str, Path]) -> dict[str, Entry]:
             while chunk := file.read(CHUNK):
                 digest.update(chunk)
                 size += len(chunk)
-        found[name] = {"size": size, "sha256": digest.hexdigest()}
-    return found
+        checksums[name] = {"size": size, "sha256": digest.hexdigest()}
+    return checksums
 
 
-def document(manifest: Manifest) -> bytes:
+def encode_manifest(manifest: BackupManifest) -> bytes:
     """Return the content of `manifest.json`."""
     return json.dumps(manifest, indent=1, sort_keys=True).encode()
 
 
-def write(target: IO[bytes], manifest: Manifest, files: Mapping[str, Path]) -> None:
+def write_backup_archive(target: IO[bytes], manifest: BackupManifest, files: Mapping[str, Path]) -> None:
     """Write the archive. `manifest` must hold the `entries` of the same files. Raises OSError if the disk is full."""
     with (
         gzip.GzipFile(fileobj=target, mode="wb", compresslevel=3, mtime=0, filename="") as zipped,
         tarfile.open(fileobj=zipped, mode="w|") as tar,
     ):
-        text = document(manifest)
+        text = encode_manifest(manifest)
         _add(tar, MANIFEST, len(text), BytesIO(text))
         for name, path in files.items():
             with path.open("rb") as file:
@@ -92,7 +92,7 @@ def _add(tar: tarfile.TarFile, name: str, size: int, file: IO[bytes]) -> None:
     tar.addfile(member, file)
 
 
-def read(source: IO[bytes], into: Path | None = None) -> Manifest:
+def read_backup_archive(source: IO[bytes], into: Path | None = None) -> BackupManifest:
     """Check a whole archive and return its manifest. With `into`, extract its files below that folder.
 
     Raises Refusal: `backup_damaged` or `not_a_backup` for a bad file, `insufficient_disk` if the disk is too full.
@@ -100,42 +100,44 @@ def read(source: IO[bytes], into: Path | None = None) -> Manifest:
     try:
         with tarfile.open(fileobj=source, mode="r|gz") as tar:
             members = iter(tar)
-            manifest = _manifest(tar, members)
+            manifest = _read_manifest(tar, members)
             if into is not None:
-                _room(into, manifest)
-            seen = {_take(tar, member, manifest["files"], into) for member in members}
+                _require_free_space(into, manifest)
+            seen = {_extract_member(tar, member, manifest["files"], into) for member in members}
     except (tarfile.TarError, EOFError, gzip.BadGzipFile, OSError) as error:
         if isinstance(error, OSError) and error.errno is not None:
             raise  # the fault is the disk's and not the archive's
         raise Refusal("backup_damaged", f"the backup cannot be read: {error}", hint=RESTORE_HINT) from None
     missing = sorted(set(manifest["files"]) - seen)
     if missing:
-        raise _damaged(f"{missing[0]} is missing" + (f", and {len(missing) - 1} more" if missing[1:] else ""))
+        raise _build_damage_refusal(
+            f"{missing[0]} is missing" + (f", and {len(missing) - 1} more" if missing[1:] else "")
+        )
     return manifest
 
 
-def read_folder(top: Path, into: Path | None = None) -> Manifest:
+def read_backup_folder(top: Path, into: Path | None = None) -> BackupManifest:
     """Check the files that restic has restored, as `read` does. With `into`, move them below that folder."""
     top = top.parent.resolve() / top.name
-    manifest = _parsed(_plain(top, MANIFEST).read_bytes())
+    manifest = _parse_manifest(_require_regular_file(top, MANIFEST).read_bytes())
     for name, entry in manifest["files"].items():
-        path = _plain(top, name)
-        if entries({name: path})[name] != entry:
-            raise _damaged(f"the checksum of {name} is wrong")
+        path = _require_regular_file(top, name)
+        if compute_file_checksums({name: path})[name] != entry:
+            raise _build_damage_refusal(f"the checksum of {name} is wrong")
         if into is not None:
             (into / name).parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             path.replace(into / name).chmod(0o600)
     return manifest
 
 
-def _plain(top: Path, name: str) -> Path:
+def _require_regular_file(top: Path, name: str) -> Path:
     path = top / name
     if not path.is_file() or path.resolve() != path:
-        raise _damaged(f"{name} is missing")
+        raise _build_damage_refusal(f"{name} is missing")
     return path
 
 
-def _manifest(tar: tarfile.TarFile, members: Iterator[tarfile.TarInfo]) -> Manifest:
+def _read_manifest(tar: tarfile.TarFile, members: Iterator[tarfile.TarInfo]) -> BackupManifest:
     first = next(members, None)
     file = tar.extractfile(first) if first is not None and first.isreg() else None
     if first is None or file is None or first.name != MANIFEST or first.size > MANIFEST_MAX_BYTES:
@@ -144,34 +146,37 @@ def _manifest(tar: tarfile.TarFile, members: Iterator[tarfile.TarInfo]) -> Manif
             f"the file is not a backup, because it does not begin with {MANIFEST}",
             hint=f"give a file that {DMS} backup wrote",
         )
-    return _parsed(file.read())
+    return _parse_manifest(file.read())
 
 
-def _parsed(text: bytes) -> Manifest:
+def _parse_manifest(text: bytes) -> BackupManifest:
     try:
-        manifest: Manifest = json.loads(text)
-        files = {str(name): (int(one["size"]), str(one["sha256"])) for name, one in manifest["files"].items()}
-        known = int(manifest["format"])
+        manifest: BackupManifest = json.loads(text)
+        files = {
+            str(name): (int(checksum["size"]), str(checksum["sha256"]))
+            for name, checksum in manifest["files"].items()
+        }
+        format_version = int(manifest["format"])
         manifest["left_out"] = [
-            LeftOut(what=str(one["what"]), paths=list(map(str, one["paths"])))
-            for one in manifest.get("left_out", BEFORE_FORMAT_2)
+            BackupOmission(what=str(omission["what"]), paths=list(map(str, omission["paths"])))
+            for omission in manifest.get("left_out", BEFORE_FORMAT_2)
         ]
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise _damaged(f"its {MANIFEST} cannot be read ({error!r})") from None
-    if not 1 <= known <= FORMAT:
+        raise _build_damage_refusal(f"its {MANIFEST} cannot be read ({error!r})") from None
+    if not 1 <= format_version <= FORMAT:
         raise Refusal(
             "backup_newer",
-            f"the backup has format {known}; this release reads formats up to {FORMAT}",
+            f"the backup has format {format_version}; this release reads formats up to {FORMAT}",
             hint="restore it with the release that wrote it",
         )
-    bad = [name for name, (size, _) in files.items() if not may_hold(name) or size < 0]
+    bad = [name for name, (size, _) in files.items() if not is_allowed_in_backup(name) or size < 0]
     if bad:
-        raise _damaged(f"it holds {bad[0]!r}, which is not part of a site")
+        raise _build_damage_refusal(f"it holds {bad[0]!r}, which is not part of a site")
     return manifest
 
 
-def _room(into: Path, manifest: Manifest) -> None:
-    needed = sum(int(one["size"]) for one in manifest["files"].values())
+def _require_free_space(into: Path, manifest: BackupManifest) -> None:
+    needed = sum(int(checksum["size"]) for checksum in manifest["files"].values())
     free = shutil.disk_usage(into).free
     if needed > free:
         raise Refusal(
@@ -181,14 +186,14 @@ def _room(into: Path, manifest: Manifest) -> None:
         )
 
 
-def _take(
-    tar: tarfile.TarFile, member: tarfile.TarInfo, files: Mapping[str, Entry], into: Path | None
+def _extract_member(
+    tar: tarfile.TarFile, member: tarfile.TarInfo, files: Mapping[str, FileChecksum], into: Path | None
 ) -> str:
     """Check a member against the manifest, and extract it below `into` if that is given; return its name."""
     entry = files.get(member.name)
     file = tar.extractfile(member) if entry is not None and member.isreg() else None
     if entry is None or file is None or member.size != entry["size"]:
-        raise _damaged(f"{member.name!r} does not match its {MANIFEST}")
+        raise _build_damage_refusal(f"{member.name!r} does not match its {MANIFEST}")
     digest = hashlib.sha256()
     path = into / member.name if into is not None else None
     if path is not None:
@@ -198,11 +203,11 @@ def _take(
             digest.update(chunk)
             out.write(chunk)
     if digest.hexdigest() != entry["sha256"]:
-        raise _damaged(f"the checksum of {member.name} is wrong")
+        raise _build_damage_refusal(f"the checksum of {member.name} is wrong")
     if path is not None:
         path.chmod(0o600)
     return member.name
 
 
-def _damaged(what: str) -> Refusal:
-    return Refusal("backup_damaged", f"the backup is damaged: {what}", hint=RESTORE_HINT)
+def _build_damage_refusal(problem: str) -> Refusal:
+    return Refusal("backup_damaged", f"the backup is damaged: {problem}", hint=RESTORE_HINT)

@@ -16,7 +16,7 @@ from typing import Final, TypedDict
 from dmsweb.home import FOLDERS
 
 
-class LeftOut(TypedDict):
+class BackupOmission(TypedDict):
     """Things of one kind that a backup does not hold. `paths` begin at the home, and may have `*` for any name."""
 
     what: str
@@ -24,7 +24,7 @@ class LeftOut(TypedDict):
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
+class ExclusionRule:
     """Paths that a backup leaves out, with all below them. With `each`, people get every path and not the patterns."""
 
     what: str
@@ -41,25 +41,27 @@ class Rule:
         return ""
 
 
-RESULTS: Final = Rule("results of allocations; --results adds them", ("work/deployments/*/*/*/results.tar",))
-LOGS: Final = Rule(
+RESULTS: Final = ExclusionRule(
+    "results of allocations; --results adds them", ("work/deployments/*/*/*/results.tar",)
+)
+LOGS: Final = ExclusionRule(
     "logs of allocations; --logs adds them", ("work/deployments/*/*/*.*", "work/deployments/*/*/*/*")
 )
-UPLOADS: Final = Rule(
+UPLOADS: Final = ExclusionRule(
     "uploaded folders and downloads, except uploaded VM images; deploying again brings them",
     ("work/volumes/*/.files",),
 )
-DATABASES: Final = Rule(
+DATABASES: Final = ExclusionRule(
     "working files of the databases; the backup has a consistent copy of each",
     ("db/*.sqlite3*", "db/migrated.*", "db/postgresql"),
 )
-VOLUMES: Final = Rule(
+VOLUMES: Final = ExclusionRule(
     "volumes, with all data of workloads; copy them yourself", ("work/volumes/*/*",), each=True
 )
 # The first rule that has a path counts.
 RULES: Final = (
     UPLOADS,
-    Rule(
+    ExclusionRule(
         "the originals of datasets; copy them yourself, or publish them again",
         ("work/volumes/*/.datasets",),
         each=True,
@@ -67,7 +69,7 @@ RULES: Final = (
     VOLUMES,
     RESULTS,
     LOGS,
-    Rule(
+    ExclusionRule(
         "sandboxes, virtual machines, builds and the other state of running workloads",
         tuple(
             f"work/{name}"
@@ -83,20 +85,20 @@ RULES: Final = (
             )
         ),
     ),
-    Rule("the keys of routers, which make new ones; connect computers again", ("work/routers",)),
-    Rule(
+    ExclusionRule("the keys of routers, which make new ones; connect computers again", ("work/routers",)),
+    ExclusionRule(
         "what makes this machine one of several hosts; invite the others again",
         ("secrets/hosts.json", "secrets/node-key.json", "secrets/worker.json"),
     ),
     DATABASES,
-    Rule("restic's cache, and the files that a backup or a proof is working on", ("work/backups",)),
-    Rule("logs of the site's processes", ("log",)),
-    Rule("the state of the running site, with the ports that it remembers", ("run",)),
-    Rule(
+    ExclusionRule("restic's cache, and the files that a backup or a proof is working on", ("work/backups",)),
+    ExclusionRule("logs of the site's processes", ("log",)),
+    ExclusionRule("the state of the running site, with the ports that it remembers", ("run",)),
+    ExclusionRule(
         "programs and browser files, which a start installs again",
         ("venv", "node_modules", "package*.json", "static", "staticfiles"),
     ),
-    Rule(
+    ExclusionRule(
         "other backups, earlier copies of the site, and test-beds",
         (
             "*.dmsbackup",
@@ -114,71 +116,78 @@ NO_FILE: Final = "links, and other things that are no plain files"
 UNREADABLE: Final = "files and folders that cannot be read, or whose names cannot be stored"
 # Backups of format 1 do not say what they lack.
 BEFORE_FORMAT_2: Final = (
-    LeftOut(what="templates, the site's certificate and uploaded VM images", paths=["templates", "tls"]),
-    LeftOut(what="volumes, uploaded folders, results and the state of workloads", paths=["work"]),
+    BackupOmission(
+        what="templates, the site's certificate and uploaded VM images", paths=["templates", "tls"]
+    ),
+    BackupOmission(what="volumes, uploaded folders, results and the state of workloads", paths=["work"]),
 )
 
 
 @dataclass(slots=True)
-class Contents:
+class BackupContents:
     """The files of a home that go into its backup, by their names there, and the paths that do not."""
 
     files: dict[str, Path] = field(default_factory=dict)
     _left: dict[str, set[str]] = field(default_factory=dict)
 
-    def leave(self, what: str, path: str) -> None:
+    def record_omission(self, what: str, path: str) -> None:
         """Note that the backup does not hold a path."""
         self._left.setdefault(what, set()).add(path)
 
     @property
-    def left_out(self) -> list[LeftOut]:
+    def left_out(self) -> list[BackupOmission]:
         """All that the backup does not hold, the most valuable first."""
         order = [VOLUMES.what, UNREADABLE, NO_FILE, *(rule.what for rule in RULES)]
         return [
-            LeftOut(what=what, paths=sorted(self._left[what])) for what in sorted(self._left, key=order.index)
+            BackupOmission(what=what, paths=sorted(self._left[what]))
+            for what in sorted(self._left, key=order.index)
         ]
 
 
-def contents_of(home: Path, *, adding: Collection[Rule] = (), without: Collection[Path] = ()) -> Contents:
+def scan_backup_contents(
+    home: Path, *, adding: Collection[ExclusionRule] = (), without: Collection[Path] = ()
+) -> BackupContents:
     """Sort all that is in a home. `adding`: rules whose files go in after all. `without`: the backup's own files."""
-    found = Contents()
+    contents = BackupContents()
     waiting = [home]
     while waiting:
-        for path in _entries(waiting.pop(), home, found):
+        for path in _list_folder(waiting.pop(), home, contents):
             name = path.relative_to(home).as_posix()
-            rule = next((one for one in RULES if one.match(name)), None)
+            rule = next((candidate for candidate in RULES if candidate.match(name)), None)
             if path in without:
                 continue
-            if not is_name(name):
-                found.leave(UNREADABLE, name.encode("unicode_escape").decode())
+            if not is_plain_home_path(name):
+                contents.record_omission(UNREADABLE, name.encode("unicode_escape").decode())
             elif rule is not None and rule not in adding:
-                found.leave(rule.what, name if rule.each else rule.match(name))
+                contents.record_omission(rule.what, name if rule.each else rule.match(name))
             elif path.is_dir() and (name in FOLDERS or not path.is_symlink()):
                 waiting.append(path)
             elif path.is_file() and not path.is_symlink():
-                found.files[name] = path
+                contents.files[name] = path
             elif os.path.lexists(path):
                 # Each allocation has links to its newest log.
-                found.leave(NO_FILE, rule.match(name) if rule else name)
-    return found
+                contents.record_omission(NO_FILE, rule.match(name) if rule else name)
+    return contents
 
 
-def _entries(folder: Path, home: Path, found: Contents) -> Sequence[Path]:
+def _list_folder(folder: Path, home: Path, contents: BackupContents) -> Sequence[Path]:
     try:
         return sorted(folder.iterdir())
     except FileNotFoundError:
         return ()  # the site runs, and has just deleted it
     except PermissionError:
-        found.leave(UNREADABLE, folder.relative_to(home).as_posix())
+        contents.record_omission(UNREADABLE, folder.relative_to(home).as_posix())
         return ()
 
 
-def is_name(name: str) -> bool:
+def is_plain_home_path(name: str) -> bool:
     """Say whether a text is a plain path below a home."""
     return name.isprintable() and not {"", ".", ".."} & set(name.split("/"))
 
 
-def may_hold(name: str) -> bool:
+def is_allowed_in_backup(name: str) -> bool:
     """Say whether a backup can have a file of this name. Another one could put programs into the home."""
-    rule = next((one for one in RULES if one.match(name)), None)
-    return is_name(name) and name not in FOLDERS and rule in (None, DATABASES, UPLOADS, RESULTS, LOGS)
+    rule = next((candidate for candidate in RULES if candidate.match(name)), None)
+    return (
+        is_plain_home_path(name) and name not in FOLDERS and rule in (None, DATABASES, UPLOADS, RESULTS, LOGS)
+    )

@@ -15,32 +15,32 @@ from django.db import connections
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import get_release_version
-from dmsweb.backup.archive import Manifest
-from dmsweb.database.schema import unknown
+from dmsweb.backup.archive import BackupManifest
+from dmsweb.database.schema import list_unknown_migrations
 
 DUMP = "postgresql.dump"
 OFFERED = "dms_release"
 TOOLS_HINT = "install the client of your server's version (Debian: apt-get install postgresql-client)"
 
 
-def vendor() -> str:
+def get_database_vendor() -> str:
     """Return the kind of database: sqlite or postgresql."""
     return str(connections["default"].vendor)
 
 
-def snapshot(folder: Path, *, packed: bool = True) -> dict[str, Path]:
+def dump_databases(folder: Path, *, packed: bool = True) -> dict[str, Path]:
     """Write a copy of every database into `folder`; return the files by their names in db/.
 
     Each copy shows the database at a single point in time, and writers do not wait for it. SQLite is copied through the
     site's own connection (in WAL mode), and PostgreSQL with `pg_dump`. restic finds nothing that it has in a dump
     that is `packed`.
     """
-    if vendor() == "postgresql":
+    if get_database_vendor() == "postgresql":
         # The release that a service offers its other machines is large, and can be offered again.
         options = ["--format=custom", f"--exclude-table={OFFERED}", *([] if packed else ["--compress=0"])]
-        _tool("pg_dump", *options, f"--file={folder / DUMP}")
+        _run_postgres_tool("pg_dump", *options, f"--file={folder / DUMP}")
         return {DUMP: folder / DUMP}
-    found = {}
+    files = {}
     for alias in settings.DATABASES:
         connection = connections[alias]
         connection.ensure_connection()
@@ -49,33 +49,35 @@ def snapshot(folder: Path, *, packed: bool = True) -> dict[str, Path]:
         try:
             connection.connection.backup(copy)
             copy.execute("PRAGMA journal_mode=DELETE")
-            (fault,) = copy.execute("PRAGMA integrity_check(1)").fetchone()
+            (integrity,) = copy.execute("PRAGMA integrity_check(1)").fetchone()
         except sqlite3.OperationalError as error:
             raise OSError(errno.ENOSPC, f"the database cannot be copied: {error}", str(folder)) from None
         finally:
             copy.close()
-        if fault != "ok":
+        if integrity != "ok":
             raise Refusal(
                 "database_damaged",
-                f"the database {name} is damaged: {fault}",
+                f"the database {name} is damaged: {integrity}",
                 status=500,
                 hint="restore an earlier backup, because the content of this database may be wrong",
             )
-        found[name] = folder / name
-    return found
+        files[name] = folder / name
+    return files
 
 
-def check_known(manifest: Manifest) -> None:
+def require_compatible_backup(manifest: BackupManifest) -> None:
     """Refuse a backup that this release cannot use: of another kind of database, or of a later release."""
-    if manifest.get("database") != vendor():
+    if manifest.get("database") != get_database_vendor():
         raise Refusal(
             "wrong_database",
-            f"the backup is from a site with {manifest.get('database')}, and this site uses {vendor()}",
+            f"the backup is from a site with {manifest.get('database')}, and this site uses {get_database_vendor()}",
             hint="set DATABASE_URL to a PostgreSQL database"
             if manifest.get("database") == "postgresql"
             else "unset DATABASE_URL",
         )
-    newer = unknown(str(name) for names in manifest.get("migrations", {}).values() for name in names)
+    newer = list_unknown_migrations(
+        str(name) for names in manifest.get("migrations", {}).values() for name in names
+    )
     if newer:
         other = manifest.get("version") or "unknown"
         raise Refusal(
@@ -86,29 +88,29 @@ def check_known(manifest: Manifest) -> None:
         )
 
 
-def in_use() -> bool:
+def is_database_in_use() -> bool:
     """Say whether the configured PostgreSQL database already holds a site."""
-    return vendor() == "postgresql" and bool(connections["default"].introspection.table_names())
+    return get_database_vendor() == "postgresql" and bool(connections["default"].introspection.table_names())
 
 
-def load(folder: Path) -> None:
+def load_database_dump(folder: Path) -> None:
     """Load the dump in `folder` into the PostgreSQL database, all or nothing. SQLite needs no such step."""
-    if vendor() == "postgresql":
+    if get_database_vendor() == "postgresql":
         options = ("--clean", "--if-exists", "--no-owner", "--no-privileges", "--single-transaction")
-        _tool("pg_restore", *options, folder / DUMP)
+        _run_postgres_tool("pg_restore", *options, folder / DUMP)
 
 
-def _tool(name: str, *arguments: str | Path) -> None:
+def _run_postgres_tool(name: str, *arguments: str | Path) -> None:
     """Run a program of PostgreSQL on the site's database, with all options of DATABASE_URL."""
     from psycopg.conninfo import make_conninfo  # noqa: PLC0415 - a site with SQLite never loads the driver
 
     path = shutil.which(name)
     if path is None:
         raise Refusal("tool_missing", f"{name} is not installed", hint=TOOLS_HINT)
-    given = connections["default"].settings_dict
+    database = connections["default"].settings_dict
     # As in Django, a part of the URL counts before an option of the same name.
-    parts = {name.lower(): given[name] for name in ("HOST", "PORT", "USER", "PASSWORD") if given[name]}
-    options = {"dbname": given["NAME"], **given["OPTIONS"], **parts}
+    parts = {name.lower(): database[name] for name in ("HOST", "PORT", "USER", "PASSWORD") if database[name]}
+    options = {"dbname": database["NAME"], **database["OPTIONS"], **parts}
     # Every user of the machine can read command lines, so no password stands there.
     hidden = {"PGPASSWORD": options.pop("password")} if "password" in options else {}
     with NamedTemporaryFile("w") as services:
@@ -116,7 +118,7 @@ def _tool(name: str, *arguments: str | Path) -> None:
         if (passphrase := options.pop("sslpassword", None)) and "service" not in options:
             print(f"[dms]\nsslpassword={passphrase}", file=services, flush=True)
             hidden |= {"PGSERVICEFILE": services.name, "PGSERVICE": "dms"}
-        done = subprocess.run(
+        process = subprocess.run(
             [path, "--no-password", f"--dbname={make_conninfo(**options)}", *map(str, arguments)],
             env={**os.environ, **hidden},
             stdin=subprocess.DEVNULL,
@@ -124,6 +126,6 @@ def _tool(name: str, *arguments: str | Path) -> None:
             text=True,
             check=False,
         )
-    if done.returncode:
-        last = (done.stderr.strip().splitlines() or ["no message"])[-1]
+    if process.returncode:
+        last = (process.stderr.strip().splitlines() or ["no message"])[-1]
         raise Refusal("tool_failed", f"{name} failed: {last}", status=500, hint=TOOLS_HINT)

@@ -17,7 +17,7 @@ from deployments.storage.backup.selectors import describe_skipped_volumes, list_
 from deployments.storage.backup.services import report_unsavable_volumes
 from dmsweb.backup import archive
 from dmsweb.backup.contents import UNREADABLE
-from dmsweb.backup.saving import gathered
+from dmsweb.backup.writer import collect_backup_files
 from node.backup.models import BackupRun, Snapshot
 from node.backup.rules.restic_errors import FULL
 from node.backup.rules.tags import SnapshotTags
@@ -31,44 +31,44 @@ from workers.storage.backup.restic import Restic
 from workers.storage.backup.volumes.snapshots import back_up_volumes
 
 
-def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]:
+def run_repository_backup(run: BackupRun, report: Callable[[str], None]) -> tuple[str, list[str]]:
     """Do a backup, and return its summary and its faults. Raises Refusal if the site itself cannot be saved.
 
     A run that continues does not save again what it has saved.
     """
-    say("opening the repository")
+    report("opening the repository")
     restic = open_site_repository()
-    listed, faults = reconcile_snapshots(restic)
+    snapshots, problems = reconcile_snapshots(restic)
     reason = Snapshot.Reason.SCHEDULE
     # The site may have been down for days in the middle of the run, and its clock may have been ahead.
     now, long = timezone.now(), timedelta(seconds=NUMBERS.backup_late_s)
-    made = Snapshot.objects.filter(created_at__gte=max(run.created_at, now - long), reason=reason)
-    made = made.exclude(pk__in=list(made.filter(created_at__gt=now).values_list("pk", flat=True)))
-    if not made.filter(name="").exists():
-        say("saving the site")
+    created = Snapshot.objects.filter(created_at__gte=max(run.created_at, now - long), reason=reason)
+    created = created.exclude(pk__in=list(created.filter(created_at__gt=now).values_list("pk", flat=True)))
+    if not created.filter(name="").exists():
+        report("saving the site")
         try:
-            faults += _site_save(restic)
+            problems += _save_site(restic)
         except Refusal as refusal:
             if refusal.code != FULL:
                 raise
             # No backup would ever get as far as the keep rules.
-            say("deleting old backups, because a disk is full")
-            restic.forget(expire_snapshots(require_backup_repository(), listed, now=timezone.now()))
+            report("deleting old backups, because a disk is full")
+            restic.forget(expire_snapshots(require_backup_repository(), snapshots, now=timezone.now()))
             restic.prune()
-            faults += _site_save(restic)
-            listed = restic.list_snapshots()
+            problems += _save_site(restic)
+            snapshots = restic.list_snapshots()
     # The volumes that stand in for a missing dump are saved after it, so an interrupted run may lack them.
-    done = set(made.filter(incomplete="").values_list("volume", flat=True))
-    volumes = [one for one in list_volumes_to_back_up() if one.pk not in done]
-    say(f"saving {format_count(len(volumes), 'volume')}")
+    done = set(created.filter(incomplete="").values_list("volume", flat=True))
+    volumes = [volume for volume in list_volumes_to_back_up() if volume.pk not in done]
+    report(f"saving {format_count(len(volumes), 'volume')}")
     failed = 0
     for number, outcome in enumerate(back_up_volumes(volumes, reason=reason), 1):
         if outcome.fault:
             failed += outcome.snapshot is None
-            faults.append(f"{outcome.volume.name} of {outcome.volume.owner}: {outcome.fault}")
-        say(f"saving volumes: {number} of {max(number, len(volumes))}")
+            problems.append(f"{outcome.volume.name} of {outcome.volume.owner}: {outcome.fault}")
+        report(f"saving volumes: {number} of {max(number, len(volumes))}")
     report_unsavable_volumes()
-    rows = list(made.all())
+    rows = list(created.all())
     size, added = (sum(getattr(row, name) or 0 for row in rows) for name in ("size_bytes", "added_bytes"))
     saved = format_count(sum(1 for row in rows if row.name), "volume")
     summary = [
@@ -77,32 +77,39 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
     summary += [f"{format_count(failed, 'volume')} could not be saved"] * bool(failed)
     if incomplete := sum(1 for row in rows if row.incomplete):
         summary.append(f"incomplete, without a current dump: {format_count(incomplete, 'volume')}")
-    if dropped := expire_snapshots(require_backup_repository(), listed, now=timezone.now()):
-        say("deleting old backups")
+    if dropped := expire_snapshots(require_backup_repository(), snapshots, now=timezone.now()):
+        report("deleting old backups")
         try:
             restic.forget(dropped)
             restic.prune()
         except Refusal as refusal:
-            faults.append(f"old backups were not deleted: {refusal.detail_with_hint}")
-    if faults and not failed:
-        summary.append(f"it had {format_count(len(faults), 'fault')}")
-    return "; ".join(summary + describe_skipped_volumes()[:5]), faults
+            problems.append(f"old backups were not deleted: {refusal.detail_with_hint}")
+    if problems and not failed:
+        summary.append(f"it had {format_count(len(problems), 'fault')}")
+    return "; ".join(summary + describe_skipped_volumes()[:5]), problems
 
 
-def _site_save(restic: Restic) -> list[str]:
+def _save_site(restic: Restic) -> list[str]:
     """Save the files of `dms backup FILE` and the uploads, each as it is, so that restic finds what it has."""
     with use_scratch_folder("site") as folder:
-        manifest, files = gathered(settings.DMS_HOME, folder, for_repository=True)
+        manifest, files = collect_backup_files(settings.DMS_HOME, folder, for_repository=True)
         top = folder / archive.TOP
-        files = {name: top / name for name, path in files.items() if _linked(path, top / name)}
-        (top / archive.MANIFEST).write_bytes(archive.document(manifest | {"files": archive.entries(files)}))
+        files = {name: top / name for name, path in files.items() if _link_or_copy(path, top / name)}
+        (top / archive.MANIFEST).write_bytes(
+            archive.encode_manifest(manifest | {"files": archive.compute_file_checksums(files)})
+        )
         saved = restic.backup(top, SnapshotTags(read_site_did_column(), Snapshot.Reason.SCHEDULE.value))
     record_snapshot(saved, reason=Snapshot.Reason.SCHEDULE)
-    unread = [path for one in manifest["left_out"] if one["what"] == UNREADABLE for path in one["paths"]]
+    unread = [
+        path
+        for omission in manifest["left_out"]
+        if omission["what"] == UNREADABLE
+        for path in omission["paths"]
+    ]
     return [f"the site cannot read its file {name}" for name in (*unread, *saved.unread)]
 
 
-def _linked(source: Path, target: Path) -> bool:
+def _link_or_copy(source: Path, target: Path) -> bool:
     """Give a file a second name, or copy it. False if it is gone: an upload goes when nothing needs it any more."""
     target.parent.mkdir(parents=True, exist_ok=True)
     try:

@@ -17,7 +17,7 @@ from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.spec.formats.results import AttemptResults
 from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
-from dmsweb.backup.contents import LeftOut
+from dmsweb.backup.contents import BackupOmission
 from node.backup.selectors import list_unfinished_backup_runs
 from node.backup.services import read_site_did_column
 from node.models import SiteStorage
@@ -38,7 +38,7 @@ NO_DATASET: Final = f"its files were {NOT_HELD}: publish it again with {DMS} vol
 NO_IMAGE: Final = f"its file was {NOT_HELD}: delete it, and add it again with {DMS} vm image add"
 
 
-def image_files(home: Path) -> dict[str, Path]:
+def collect_vm_image_files(home: Path) -> dict[str, Path]:
     """Return the files of the uploaded VM images that are whole, by their names in a backup."""
     if VmImage._meta.db_table not in connection.introspection.table_names():
         return {}  # the database of release 0.1
@@ -53,7 +53,7 @@ def image_files(home: Path) -> dict[str, Path]:
     }
 
 
-def upload_files(home: Path) -> dict[str, Path]:
+def collect_uploaded_files(home: Path) -> dict[str, Path]:
     """Return the uploads that deployments need to run again, and the records of the first files of volumes.
 
     Those of guests are left out: their own sites send them again.
@@ -61,7 +61,9 @@ def upload_files(home: Path) -> dict[str, Path]:
     needed, guests = list_file_digests_in_use() | list_rollback_file_digests(), list_guest_folders()
     paths: list[Path] = []
     for root in (
-        one for one in list_store_folders(home) if extract_owner_folder(one.parent.name) not in guests
+        folder
+        for folder in list_store_folders(home)
+        if extract_owner_folder(folder.parent.name) not in guests
     ):
         bundles = needed.intersection(path.name for path in root.glob("bundles/*"))
         paths += [path for bundle in bundles for path in BundleStore(root).list_bundle_files(bundle)]
@@ -69,19 +71,19 @@ def upload_files(home: Path) -> dict[str, Path]:
     return {path.relative_to(home).as_posix(): path for path in paths}
 
 
-def left_in_storage() -> list[LeftOut]:
+def list_storage_omissions() -> list[BackupOmission]:
     """Return the storages of the site as things that its backup does not hold."""
     if SiteStorage._meta.db_table not in connection.introspection.table_names():
         return []  # a backup may come before the migrations
     return [
-        LeftOut(
+        BackupOmission(
             what=f"{IN_STORAGE} {address}; a restored site reads them from there, so back it up too", paths=[]
         )
         for address in SiteStorage.objects.order_by("pk").values_list("address", flat=True)
     ]
 
 
-def _compare_storages() -> list[LeftOut]:
+def _compare_storages() -> list[BackupOmission]:
     """Forget the files that were deleted from a storage since the backup, and say so."""
     lacking = []
     for storage in SiteStorage.objects.order_by("pk"):
@@ -91,14 +93,14 @@ def _compare_storages() -> list[LeftOut]:
         except Refusal as refusal:
             lacking.append(f"perhaps files of {storage}, which was not checked: {refusal.detail}")
     SiteStorage.objects.update(compared_at=None)
-    return [LeftOut(what=what, paths=[]) for what in lacking]
+    return [BackupOmission(what=what, paths=[]) for what in lacking]
 
 
 def _is_stored(store: BundleStore, digest: str) -> bool:
     return bool((stored := store.site_storage) and stored.has_bundle_row(digest))
 
 
-def mark_missing(homes: Sequence[Path], *, logs: bool) -> list[LeftOut]:
+def mark_rows_without_files(homes: Sequence[Path], *, logs: bool) -> list[BackupOmission]:
     """Mark the rows of a restored site whose files are missing, and return the VM images and datasets among them.
 
     Django's home is the restored one. Their files may be in any of `homes`. `logs`: the backup has them.
@@ -118,14 +120,16 @@ def mark_missing(homes: Sequence[Path], *, logs: bool) -> list[LeftOut]:
             store.list_bundle_files(image.bundle) or _is_stored(store, image.bundle) for store in places
         )
     ]
-    VmImage.objects.filter(pk__in=[one.pk for one in lost]).update(
+    VmImage.objects.filter(pk__in=[lost_image.pk for lost_image in lost]).update(
         state=VmImage.State.FAILED, progress=NO_IMAGE
     )
-    images = [LeftOut(what=f"the VM image {image.full_name}; add it again", paths=[]) for image in lost]
+    images = [
+        BackupOmission(what=f"the VM image {image.full_name}; add it again", paths=[]) for image in lost
+    ]
     return of_storages + images + _mark_datasets(homes)
 
 
-def _mark_datasets(homes: Sequence[Path]) -> list[LeftOut]:
+def _mark_datasets(homes: Sequence[Path]) -> list[BackupOmission]:
     """Let nothing mount the versions without an original. They are ready again when somebody has copied that."""
     lost = []
     for version in DatasetVersion.objects.filter(state=DatasetVersion.State.READY).select_related(
@@ -136,7 +140,7 @@ def _mark_datasets(homes: Sequence[Path]) -> list[LeftOut]:
         if not any(_is_stored(store, version.digest) or store.has_bundle(version.digest) for store in places):
             version.state, version.note = DatasetVersion.State.FAILED, NO_DATASET
             version.save(update_fields=["state", "note"])
-            lost.append(LeftOut(what=f"the dataset {version} of {owner}; publish it again", paths=[]))
+            lost.append(BackupOmission(what=f"the dataset {version} of {owner}; publish it again", paths=[]))
     return lost
 
 
@@ -149,8 +153,11 @@ def _mark_results() -> None:
             and any(event.data.get("places", ()))
             and not (attempts.load_stored_attempts(row, RESULTS) or find_results_archive(row))
         ):
-            said = f"they were {NOT_HELD}"
-            changed = {"text": f"{event.text}; {said}", "data": asdict(AttemptResults(left_out=(said,)))}
+            explanation = f"they were {NOT_HELD}"
+            changed = {
+                "text": f"{event.text}; {explanation}",
+                "data": asdict(AttemptResults(left_out=(explanation,))),
+            }
             DeploymentEvent.objects.filter(pk=event.pk).update(**changed)
 
 

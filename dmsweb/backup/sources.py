@@ -11,47 +11,47 @@ from typing import IO, Protocol
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup import archive
-from dmsweb.backup.archive import Manifest
+from dmsweb.backup.archive import BackupManifest
 from dmsweb.home import Home
 from node.backup.rules.location import RepositoryLocation
 from node.backup.rules.snapshots import ListedSnapshot, select_site_snapshot
 from workers.storage.backup.restic import Restic
 
 
-class Source(Protocol):
+class BackupSource(Protocol):
     """A backup of a site."""
 
-    def unpack(self, staged: Path) -> Manifest:
+    def unpack(self, staged: Path) -> BackupManifest:
         """Check the site's files, write them below `staged`, and return their manifest."""
 
-    def complete(self, home: Home, manifest: Manifest, progress: Callable[[str], None]) -> None:
+    def complete(self, home: Home, manifest: BackupManifest, progress: Callable[[str], None]) -> None:
         """Add what needs the site's rows, which are loaded by now, and note it in the manifest."""
 
 
 @dataclass(frozen=True, slots=True)
-class File:
+class FileBackupSource:
     """A file that `dms backup` wrote; None is the standard input."""
 
     path: Path | None
 
-    def unpack(self, staged: Path) -> Manifest:
+    def unpack(self, staged: Path) -> BackupManifest:
         """Extract the archive."""
         if self.path is None:
-            return archive.read(sys.stdin.buffer, staged)
+            return archive.read_backup_archive(sys.stdin.buffer, staged)
         try:
             file: IO[bytes] = self.path.open("rb")
         except OSError as error:
             hint = f"give a file that {DMS} backup wrote, or the address of a repository"
             raise Refusal("not_found", f"{self.path}: {error.strerror}", status=404, hint=hint) from None
         with file:
-            return archive.read(file, staged)
+            return archive.read_backup_archive(file, staged)
 
-    def complete(self, home: Home, manifest: Manifest, progress: Callable[[str], None]) -> None:
+    def complete(self, home: Home, manifest: BackupManifest, progress: Callable[[str], None]) -> None:
         """Add nothing, because a file has no volumes."""
 
 
 @dataclass(slots=True)
-class Repository:
+class RepositoryBackupSource:
     """The site's snapshot in a repository: the one whose id begins with `wanted`, or the newest."""
 
     location: RepositoryLocation
@@ -59,23 +59,23 @@ class Repository:
     with_volumes: bool = True
     _opened: tuple[Restic, list[ListedSnapshot], ListedSnapshot] = field(init=False)
 
-    def unpack(self, staged: Path) -> Manifest:
+    def unpack(self, staged: Path) -> BackupManifest:
         """Restore the snapshot. Nothing is written to the repository."""
         folder = staged / "work" / "backups"
         restic = Restic(self.location, folder / "restic", locks=False)
         restic.identity()
-        listed = restic.list_snapshots()
-        chosen = select_site_snapshot(listed, self.wanted)
-        self._opened = (restic, listed, chosen)
+        stored_snapshots = restic.list_snapshots()
+        chosen = select_site_snapshot(stored_snapshots, self.wanted)
+        self._opened = (restic, stored_snapshots, chosen)
         restic.restore(chosen.id, folder)
-        return archive.read_folder(folder / archive.TOP, staged) | {"snapshot": chosen.id}
+        return archive.read_backup_folder(folder / archive.TOP, staged) | {"snapshot": chosen.id}
 
-    def complete(self, home: Home, manifest: Manifest, progress: Callable[[str], None]) -> None:
+    def complete(self, home: Home, manifest: BackupManifest, progress: Callable[[str], None]) -> None:
         """Restore the volumes of the host node, and let its workloads start again."""
-        from dmsweb.backup import revival
+        from dmsweb.backup import recovery
 
-        restic, listed, chosen = self._opened
-        revival.repository_adopt(restic, listed, chosen)
-        revival.workloads_end()
-        snapshots = revival.volume_snapshots(listed, chosen) if self.with_volumes else {}
-        manifest["volumes"] = revival.volumes_restore(restic, home, snapshots, progress)
+        restic, stored_snapshots, chosen = self._opened
+        recovery.adopt_backup_repository(restic, stored_snapshots, chosen)
+        recovery.mark_host_workloads_ended()
+        snapshots = recovery.choose_volume_snapshots(stored_snapshots, chosen) if self.with_volumes else {}
+        manifest["volumes"] = recovery.restore_host_volumes(restic, home, snapshots, progress)

@@ -10,8 +10,8 @@ from django.utils import timezone
 
 from capabilities.connections import close_database_connection
 from capabilities.rules.refusal import Refusal
-from dmsweb.backup.proof import prove
-from dmsweb.backup.repository import back_up
+from dmsweb.backup.repository import run_repository_backup
+from dmsweb.backup.verification import verify_backups
 from node.backup.models import BackupRun
 from node.backup.runs import (
     QUEUE,
@@ -49,23 +49,23 @@ def work() -> None:
     """Do the runs that wait, one after the other."""
     while run := start_next_backup_run():
         try:
-            summary, faults = _result(run)
+            summary, problems = _execute_run(run)
         except Interrupted:
             requeue_backup_run(run)
             raise
-        finish_backup_run(run, summary, faults)
+        finish_backup_run(run, summary, problems)
         request_due_backup_runs(timezone.now())
 
 
-def _result(run: BackupRun) -> tuple[str, list[str]]:
-    def say(step: str) -> None:
+def _execute_run(run: BackupRun) -> tuple[str, list[str]]:
+    def report(step: str) -> None:
         report_backup_progress(run, step)
         close_database_connection()
 
     if run.tries > TRIES_MAX:
         return "it was given up", [f"its worker was killed {TRIES_MAX} times: check the machine's memory"]
     try:
-        return back_up(run, say) if run.kind == Kind.BACKUP else prove(say)
+        return run_repository_backup(run, report) if run.kind == Kind.BACKUP else verify_backups(report)
     except Refusal as refusal:
         return refusal.detail.partition(" (")[0], [refusal.detail_with_hint]
     except OSError as error:

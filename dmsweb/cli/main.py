@@ -16,11 +16,11 @@ import click
 from capabilities.config.garbage_collection import GC_THRESHOLDS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, EXIT_TIMED_OUT, EXIT_USAGE
-from dmsweb.cli.common.session import Session, add_output, apply, common_options
+from dmsweb.cli.common.session import Session, add_output_option, apply_global_options, common_options
 from dmsweb.cli.help.groups import LazyGroup
 
 
-def _version(ctx: click.Context, option: click.Parameter, wanted: bool) -> None:
+def _print_version(ctx: click.Context, option: click.Parameter, wanted: bool) -> None:
     if wanted:
         from capabilities.rules.version import get_release_version
 
@@ -35,17 +35,17 @@ def _version(ctx: click.Context, option: click.Parameter, wanted: bool) -> None:
     is_flag=True,
     is_eager=True,
     expose_value=False,
-    callback=_version,
+    callback=_print_version,
     help="Print the version and exit.",
 )
 @click.pass_context
 def cli(ctx: click.Context, /, **options: Any) -> None:
     """Apply the global options that stand before the verb."""
     session = ctx.ensure_object(Session)
-    apply(session, options)
+    apply_global_options(session, options)
 
 
-add_output(cli)
+add_output_option(cli)
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -59,42 +59,46 @@ def run(arguments: Sequence[str]) -> int:
         session.output.log(fault.format_message())
         return EXIT_USAGE
     except click.UsageError as fault:
-        return _usage(session, arguments, fault)
+        return _report_usage_error(session, arguments, fault)
     except (click.Abort, KeyboardInterrupt):
         session.output.log("interrupted")
         return 130
     except Refusal as refusal:
-        return _refused(session, refusal)
+        return _report_refusal(session, refusal)
     except BrokenPipeError:
         # The reader has closed the pipe (`| head`). Flushing the buffer at exit must not raise again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_FAILED
     except Exception as error:  # noqa: BLE001 - every error of a verb ends as a readable refusal
-        from dmsweb.cli.common.faults import unexpected
+        from dmsweb.cli.common.errors import translate_unexpected_error
 
-        return _refused(session, unexpected(error, session.home))
+        return _report_refusal(session, translate_unexpected_error(error, session.home))
     return code if isinstance(code, int) else EXIT_DONE
 
 
-def _refused(session: Session, refusal: Refusal) -> int:
+def _report_refusal(session: Session, refusal: Refusal) -> int:
     document = refusal.to_problem()
     trace = document.pop("trace", "")
     if session.json:
-        session.output.json(document)
+        session.output.print_json(document)
     if trace:
         session.output.log(trace.rstrip())
-    session.output.problem(document)
+    session.output.print_problem(document)
     return EXIT_TIMED_OUT if refusal.code == "timed_out" else EXIT_FAILED
 
 
-def _usage(session: Session, arguments: Sequence[str], fault: click.UsageError) -> int:
-    hint = f"see `{fault.ctx.command_path} --help`" if fault.ctx else "see `dms --help`"
-    detail = fault.format_message()
-    if isinstance(fault, click.NoSuchOption) and fault.ctx:
-        from dmsweb.cli.familiar.hints import INSTEAD
+def _report_usage_error(session: Session, arguments: Sequence[str], error: click.UsageError) -> int:
+    hint = f"see `{error.ctx.command_path} --help`" if error.ctx else "see `dms --help`"
+    detail = error.format_message()
+    if isinstance(error, click.NoSuchOption) and error.ctx:
+        from dmsweb.cli.familiar.hints import ALTERNATIVE_HINTS
 
-        typed = f"{fault.ctx.command_path} {fault.option_name}".removeprefix("dms ")
-        detail = f"no option {fault.option_name}; {INSTEAD[typed]}" if typed in INSTEAD else detail
+        typed = f"{error.ctx.command_path} {error.option_name}".removeprefix("dms ")
+        detail = (
+            f"no option {error.option_name}; {ALTERNATIVE_HINTS[typed]}"
+            if typed in ALTERNATIVE_HINTS
+            else detail
+        )
     document = {
         "type": "urn:dms:problem:usage",
         "title": "wrong usage",
@@ -103,8 +107,8 @@ def _usage(session: Session, arguments: Sequence[str], fault: click.UsageError) 
         "hint": hint,
     }
     if session.json or "--json" in arguments:
-        session.output.json(document)
-    session.output.problem(document)
+        session.output.print_json(document)
+    session.output.print_problem(document)
     return EXIT_USAGE
 
 

@@ -26,7 +26,7 @@ SERVER_KEEPALIVES: Final = " ".join(
 )
 
 
-class Server(NamedTuple):
+class DatabaseServer(NamedTuple):
     """A host or the folder of a socket, and its port. An empty text stands for libpq's default."""
 
     host: str
@@ -40,7 +40,7 @@ class DatabaseAddress:
     name: str
     user: str
     password: str
-    servers: tuple[Server, ...]
+    servers: tuple[DatabaseServer, ...]
     options: Mapping[str, str]
 
     @classmethod
@@ -53,15 +53,15 @@ class DatabaseAddress:
             raise ValueError(f"DATABASE_URL: {named!r} is not supported; give postgresql://user:pw@host/name")
         user, _, password = (parts["login"] or "").partition(":")
         options = dict(parse_qsl(parts["query"]))
-        servers = _servers(parts["servers"] or "", options.pop("host", ""), options.pop("port", ""))
+        servers = _parse_url_servers(parts["servers"] or "", options.pop("host", ""), options.pop("port", ""))
         return cls(unquote(parts["name"].lstrip("/")), unquote(user), unquote(password), servers, options)
 
     @property
-    def several(self) -> bool:
+    def has_several_servers(self) -> bool:
         """Whether it names several servers, of which one is the primary."""
         return len(self.servers) > 1
 
-    def defaults(self) -> dict[str, str]:
+    def build_default_options(self) -> dict[str, str]:
         """Return the options with which a silent server counts as lost in seconds, and not in the kernel's minutes."""
         silent_s = int(NUMBERS.database_silent_s)
         probe_s = str(max(1, silent_s // 3))
@@ -72,7 +72,7 @@ class DatabaseAddress:
             "keepalives_interval": probe_s,
             "keepalives_count": "2",
         }
-        if self.several:
+        if self.has_several_servers:
             options |= {
                 "target_session_attrs": "read-write",
                 # This time counts for each server of the list.
@@ -81,29 +81,38 @@ class DatabaseAddress:
             }
         return options
 
-    def libpq(self) -> dict[str, str]:
+    def build_libpq_parameters(self) -> dict[str, str]:
         """Return all parameters of a connection, for a client other than Django."""
-        parts = {"dbname": self.name, "user": self.user, "password": self.password, **listed(self.servers)}
-        return {**self.defaults(), **self.options, **{name: text for name, text in parts.items() if text}}
+        parts = {
+            "dbname": self.name,
+            "user": self.user,
+            "password": self.password,
+            **format_libpq_servers(self.servers),
+        }
+        return {
+            **self.build_default_options(),
+            **self.options,
+            **{name: text for name, text in parts.items() if text},
+        }
 
 
-def listed(servers: tuple[Server, ...]) -> dict[str, str]:
+def format_libpq_servers(servers: tuple[DatabaseServer, ...]) -> dict[str, str]:
     """Return libpq's parameters `host` and `port` for these servers."""
     hosts, ports = zip(*servers, strict=True)
     return {"host": ",".join(hosts), "port": ",".join(ports) if any(ports) else ""}
 
 
-def servers_in(hosts: str, ports: str) -> tuple[Server, ...]:
+def parse_libpq_servers(hosts: str, ports: str) -> tuple[DatabaseServer, ...]:
     """Return the servers in libpq's parameters `host` and `port`. A single port counts for all hosts."""
     names, numbers = hosts.split(","), ports.split(",")
     if len(numbers) not in (1, len(names)):
         raise ValueError(
             f"DATABASE_URL names {len(numbers)} ports for {len(names)} hosts; give one, or one for each"
         )
-    return tuple(map(Server, names, numbers * len(names) if len(numbers) == 1 else numbers))
+    return tuple(map(DatabaseServer, names, numbers * len(names) if len(numbers) == 1 else numbers))
 
 
-def _servers(text: str, other_hosts: str, other_ports: str) -> tuple[Server, ...]:
+def _parse_url_servers(text: str, other_hosts: str, other_ports: str) -> tuple[DatabaseServer, ...]:
     """Return the servers before the path. The query's `host` and `port` count where those are missing."""
     hosts, ports = [], []
     for part in text.split(","):
@@ -114,4 +123,4 @@ def _servers(text: str, other_hosts: str, other_ports: str) -> tuple[Server, ...
         ports.append(server["port"] or "")
     if not any(ports[:-1]):
         ports = ports[-1:]  # release 0.3 gave the port after the last host to all of them
-    return servers_in(",".join(hosts) or other_hosts, ",".join(ports) or other_ports)
+    return parse_libpq_servers(",".join(hosts) or other_hosts, ",".join(ports) or other_ports)

@@ -17,7 +17,7 @@ from dmsweb.home import Home
 FILE = ("db", "postgresql")
 
 
-def note(home: Home, database: dict[str, Any]) -> None:
+def record_postgresql_database(home: Home, database: dict[str, Any]) -> None:
     """Record the name of the PostgreSQL database in Django's settings. For SQLite, record nothing."""
     if "postgresql" not in str(database["ENGINE"]):
         return
@@ -28,7 +28,7 @@ def note(home: Home, database: dict[str, Any]) -> None:
         path.write_text(text)
 
 
-def client_name(home: Home) -> dict[str, str]:
+def build_client_name_option(home: Home) -> dict[str, str]:
     """Return libpq's option that names this home to the server: by its key file, and by the inode of its folder.
 
     A copy of the home has the same key and another inode. A container that mounts the home has the same of both.
@@ -40,7 +40,7 @@ def client_name(home: Home) -> dict[str, str]:
     return {"fallback_application_name": f"dmsweb {key} {home.root.stat().st_ino}"}
 
 
-def refuse_another(home: Home) -> None:
+def require_no_postgresql_record(home: Home) -> None:
     """Refuse to create a SQLite database in a home whose data is in PostgreSQL."""
     path: Path = home.path(*FILE)
     try:

@@ -9,7 +9,7 @@ from django.conf import settings
 from django.db.models import Model
 
 
-def database_of(model: type[Model] | None) -> str:
+def get_database_alias(model: type[Model] | None) -> str:
     """Return the alias of the database that holds the model's table."""
     alias = getattr(model, "database", "default")
     return alias if alias in settings.DATABASES else "default"
@@ -20,7 +20,7 @@ class NonceRouter:
 
     def db_for_read(self, model: type[Model], **hints: Any) -> str:
         """Return the alias of the database for `model`."""
-        return database_of(model)
+        return get_database_alias(model)
 
     db_for_write = db_for_read
 
@@ -30,4 +30,4 @@ class NonceRouter:
             model = apps.get_model(app_label, model_name) if model_name else None
         except LookupError:
             model = None  # a later migration renames or deletes it
-        return database_of(model) == db
+        return get_database_alias(model) == db

@@ -28,13 +28,13 @@ from django.db.utils import Error
 from capabilities.rules.product import DMS, MANAGE, ROOT
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import get_release_version
-from dmsweb.database.router import database_of
-from dmsweb.database.tables import tables_make
+from dmsweb.database.router import get_database_alias
+from dmsweb.database.tables import create_tables_if_empty
 
 RELEASE = "SELECT release FROM node_node WHERE release <> '' ORDER BY created_at LIMIT 1"
 
 
-def migrations() -> dict[str, list[str]]:
+def list_applied_migrations() -> dict[str, list[str]]:
     """Return the applied migrations of each database, as app.name."""
     return {
         alias: sorted(
@@ -44,20 +44,20 @@ def migrations() -> dict[str, list[str]]:
     }
 
 
-def unknown(applied: Iterable[str]) -> list[str]:
+def list_unknown_migrations(applied: Iterable[str]) -> list[str]:
     """Return those of the applied migrations that this release neither has nor has replaced."""
-    known = set()
+    known_names = set()
     for (app, name), migration in MigrationLoader(None).disk_migrations.items():
-        known |= {f"{app}.{name}", *(f"{label}.{old}" for label, old in migration.replaces)}
-    return sorted(set(applied) - known)
+        known_names |= {f"{app}.{name}", *(f"{label}.{old}" for label, old in migration.replaces)}
+    return sorted(set(applied) - known_names)
 
 
-def refuse_newer() -> None:
+def require_known_migrations() -> None:
     """Refuse a database with a migration that this release does not know. Write nothing."""
-    newer = unknown(name for names in migrations().values() for name in names)
+    newer = list_unknown_migrations(name for names in list_applied_migrations().values() for name in names)
     if not newer:
         return
-    other = _release()
+    other = _describe_recorded_release()
     raise Refusal(
         "database_newer",
         f"the database was migrated by {other or 'a later release'}: "
@@ -68,17 +68,17 @@ def refuse_newer() -> None:
     )
 
 
-def pending() -> bool:
+def has_pending_migrations() -> bool:
     """Say whether a database lacks a migration of this release."""
     executors = [MigrationExecutor(connections[alias]) for alias in settings.DATABASES]
-    return any(one.migration_plan(one.loader.graph.leaf_nodes()) for one in executors)
+    return any(executor.migration_plan(executor.loader.graph.leaf_nodes()) for executor in executors)
 
 
-def other_release_runs() -> Refusal:
+def build_other_release_refusal() -> Refusal:
     """Return the refusal to migrate a database whose site runs, and would break with the change."""
     return Refusal(
         "other_release_runs",
-        f"the site runs {_release() or 'an earlier release'}, and this command of release {get_release_version()} "
+        f"the site runs {_describe_recorded_release() or 'an earlier release'}, and this command of release {get_release_version()} "
         "would migrate its database; nothing was changed",
         status=409,
         hint=f"upgrade the site first: {DMS} down, then {DMS} up --detach or {MANAGE} migrate "
@@ -86,7 +86,9 @@ def other_release_runs() -> Refusal:
     )
 
 
-def unreachable(error: Error | str, hint: str = "start the database, or correct DATABASE_URL") -> Refusal:
+def build_database_down_refusal(
+    error: Error | str, hint: str = "start the database, or correct DATABASE_URL"
+) -> Refusal:
     """Return the refusal for a database that accepts no connection."""
     return Refusal(
         "database_unreachable",
@@ -96,16 +98,16 @@ def unreachable(error: Error | str, hint: str = "start the database, or correct 
     )
 
 
-def _release() -> str:
+def _describe_recorded_release() -> str:
     """Return the release that the host node wrote at its last start; empty if that cannot be read."""
     with suppress(Error), connections[DEFAULT_DB_ALIAS].cursor() as cursor:
         cursor.execute(RELEASE)
-        found = cursor.fetchone()
-        if found:
-            told = str(found[0])
-            number = told.partition("+")[0]
+        row = cursor.fetchone()
+        if row:
+            recorded = str(row[0])
+            number = recorded.partition("+")[0]
             # If both releases have the same number, add the hash of their migrations, which differs.
-            return f"release {told if number == get_release_version() else number}"
+            return f"release {recorded if number == get_release_version() else number}"
     return ""
 
 
@@ -115,7 +117,7 @@ ADVISORY_LOCK = 0x646D73
 RECORD = ("db", "migrated.json")
 
 
-def fingerprint() -> str:
+def hash_migration_files() -> str:
     """Return a hash over the names and contents of every installed app's migrations."""
     digest = hashlib.sha256()
     for config in apps.get_app_configs():
@@ -125,7 +127,7 @@ def fingerprint() -> str:
     return digest.hexdigest()
 
 
-def applied() -> dict[str, int]:
+def count_applied_migrations() -> dict[str, int]:
     """Return the number of applied migrations of each database; -1 if it cannot be read."""
     counts = {}
     for alias in settings.DATABASES:
@@ -138,13 +140,13 @@ def applied() -> dict[str, int]:
     return counts
 
 
-def is_current() -> bool:
+def is_schema_current() -> bool:
     """Say whether the databases have all migrations of this release, according to the record."""
     try:
         record: Any = json.loads(settings.DMS_HOME.path(*RECORD).read_text())
     except (OSError, ValueError):
         return False
-    return bool(record == {"fingerprint": fingerprint(), "applied": applied()})
+    return bool(record == {"fingerprint": hash_migration_files(), "applied": count_applied_migrations()})
 
 
 def migrate_if_needed(progress: Callable[[str], None], verbosity: int = 0) -> bool:
@@ -152,16 +154,18 @@ def migrate_if_needed(progress: Callable[[str], None], verbosity: int = 0) -> bo
 
     Raises Refusal if a later release has migrated one of them, and then writes nothing.
     """
-    if is_current():
+    if is_schema_current():
         return False
     progress("preparing the database")
-    with _alone():
-        refuse_newer()
+    with _lock_migrations():
+        require_known_migrations()
         for alias in settings.DATABASES:
             _migrate(alias, verbosity if alias == DEFAULT_DB_ALIAS else 0)
     path: Path = settings.DMS_HOME.path(*RECORD)
     temporary = path.with_suffix(".new")
-    temporary.write_text(json.dumps({"fingerprint": fingerprint(), "applied": applied()}))
+    temporary.write_text(
+        json.dumps({"fingerprint": hash_migration_files(), "applied": count_applied_migrations()})
+    )
     temporary.replace(path)
     return True
 
@@ -174,19 +178,21 @@ def _migrate(alias: str, verbosity: int) -> None:
     The other migrations are only marked as applied there: to run them takes as long as in the first database, although
     they create no tables.
     """
-    if tables_make(alias):
+    if create_tables_if_empty(alias):
         return
     migrate = functools.partial(
         call_command, "migrate", database=alias, verbosity=verbosity, interactive=False
     )
     if alias != DEFAULT_DB_ALIAS:
-        for label in {model._meta.app_label for model in apps.get_models() if database_of(model) == alias}:
+        for label in {
+            model._meta.app_label for model in apps.get_models() if get_database_alias(model) == alias
+        }:
             migrate(label)
     migrate(fake=alias != DEFAULT_DB_ALIAS)
 
 
 @contextmanager
-def _alone() -> Iterator[None]:
+def _lock_migrations() -> Iterator[None]:
     """Prevent nodes that share a PostgreSQL database from migrating at once. Within a home, a file lock does that."""
     connection = connections["default"]
     if connection.vendor != "postgresql":
@@ -204,11 +210,11 @@ def _alone() -> Iterator[None]:
 DIGITS = 12
 
 
-def release() -> str:
+def compute_release_id() -> str:
     """Return the release with the hash of its migrations, such as `0.2.0+5f0c3a9d2b41`, which all nodes must share.
 
     Where a service runs it, the hash of its code follows after a dash. Django must be set up.
     """
     marker = ROOT / "build"  # in a checkout, Python's tools may make a folder of this name
     build = f"-{marker.read_text()}" if marker.is_file() else ""
-    return f"{get_release_version()}+{fingerprint()[:DIGITS]}{build}"
+    return f"{get_release_version()}+{hash_migration_files()[:DIGITS]}{build}"

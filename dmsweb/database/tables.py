@@ -12,7 +12,7 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
 
-def tables_make(alias: str) -> bool:
+def create_tables_if_empty(alias: str) -> bool:
     """Make the tables of an empty database and record all migrations as applied; return False if it is not empty.
 
     All happens in one transaction, so that an interrupted start leaves an empty database.
@@ -27,8 +27,8 @@ def tables_make(alias: str) -> bool:
                 if model._meta.can_migrate(connection):
                     editor.create_model(model)
         editor.create_model(applied)
-        known = sorted(MigrationLoader(None).disk_migrations)
-        applied.objects.using(alias).bulk_create(applied(app=app, name=name) for app, name in known)
+        migration_keys = sorted(MigrationLoader(None).disk_migrations)
+        applied.objects.using(alias).bulk_create(applied(app=app, name=name) for app, name in migration_keys)
     # Writes the content types and permissions.
     emit_post_migrate_signal(verbosity=0, interactive=False, db=alias, apps=apps, plan=[])
     return True

@@ -12,7 +12,7 @@ from subprocess import CompletedProcess
 from typing import Final
 
 from dmsweb.home import Home
-from dmsweb.launch import shared
+from dmsweb.launch import site_addresses
 from dmsweb.launch.hosts import membership
 
 ARGUMENTS: Final = ("-P", "-m", "dmsweb.launch.affected_work")
@@ -30,8 +30,8 @@ def read_warnings(child: CompletedProcess[str]) -> list[str]:
 def main() -> None:
     """Print the warnings."""
     home = Home.from_environment()
-    if joined := shared.kept(home):
-        os.environ.update(joined.environment())
+    if joined := site_addresses.load_addresses(home):
+        os.environ.update(joined.to_environment())
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
     import django
 

@@ -16,17 +16,19 @@ from pathlib import Path
 
 from capabilities.rules.product import INSTALLED, ROOT
 
-ROOMS = ("capabilities", "node", "deployments", "workers", "dmsweb")
+PACKAGES = ("capabilities", "node", "deployments", "workers", "dmsweb")
 
 
-def bytecode_ensure(checkout: Path = ROOT) -> None:
+def ensure_bytecode(checkout: Path = ROOT) -> None:
     """Compile changed files if Python does not do so itself, and the checkout is writable."""
     if INSTALLED or not sys.dont_write_bytecode or not os.access(checkout, os.W_OK):
         return
     if not (checkout / "dmsweb" / "__pycache__").exists():
         # The first time, there is enough work for all processors.
-        subprocess.run([sys.executable, "-m", "compileall", "-qq", "-j0", *ROOMS], cwd=checkout, check=False)
+        subprocess.run(
+            [sys.executable, "-m", "compileall", "-qq", "-j0", *PACKAGES], cwd=checkout, check=False
+        )
         return
-    for room in ROOMS:
+    for package in PACKAGES:
         # A file that does not compile raises its error when it is imported.
-        compileall.compile_dir(checkout / room, quiet=2)
+        compileall.compile_dir(checkout / package, quiet=2)

@@ -18,8 +18,8 @@ from capabilities.rules.product import MANAGE
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import get_release_version
 from dmsweb.home import Home
-from dmsweb.launch import shared
-from dmsweb.launch.bytecode import bytecode_ensure
+from dmsweb.launch import site_addresses
+from dmsweb.launch.bytecode import ensure_bytecode
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.processes import members, table
 from dmsweb.launch.processes.recipes import NETWORK
@@ -35,14 +35,14 @@ COMMANDS = {
 
 
 @dataclass(slots=True)
-class Start:
+class StartingSupervisor:
     """A supervisor that is starting: its process, and the pipe with its reports (see dmsweb.launch.report)."""
 
     process: subprocess.Popen[bytes]
     reader: int
     logs: Path
 
-    def reports(self, quiet_s: float) -> Iterator[dict[str, Any]]:
+    def iter_reports(self, quiet_s: float) -> Iterator[dict[str, Any]]:
         """Yield reports until the site is ready or a fault is reported.
 
         `quiet_s` without a report is also a fault. A start that makes progress reports it, and may take as long as it
@@ -50,12 +50,12 @@ class Start:
         """
         import select
 
-        began = time.monotonic()
+        started_at = time.monotonic()
         buffer = b""
         while True:
             if not select.select([self.reader], [], [], quiet_s)[0]:
                 yield {
-                    "fault": f"the site was not ready after {time.monotonic() - began:.0f} s, "
+                    "fault": f"the site was not ready after {time.monotonic() - started_at:.0f} s, "
                     f"and made no progress for {quiet_s:g} s",
                     "hint": f"the newest lines of the logs in {self.logs} show what it waits for; "
                     "DMS_READY_TIMEOUT_S=SECONDS allows more time",
@@ -77,15 +77,15 @@ def start(
     detach: bool,
     through: Sequence[str] = (),
     environment: Mapping[str, str] = os.environ,
-) -> Start:
+) -> StartingSupervisor:
     """Start a site's supervisor. Unless it is detached, it stops with this process."""
     arguments = ("--bind", bind, "--port", str(port))
-    return supervise(
+    return spawn_supervisor(
         home, "dmsweb.launch.supervisor", arguments, detach=detach, through=through, environment=environment
     )
 
 
-def supervise(
+def spawn_supervisor(
     home: Home,
     module: str,
     arguments: Sequence[str],
@@ -93,13 +93,13 @@ def supervise(
     detach: bool,
     through: Sequence[str] = (),
     environment: Mapping[str, str] = os.environ,
-) -> Start:
+) -> StartingSupervisor:
     """Start the supervisor in `module`. Unless it is detached, it stops with this process.
 
     `through` is a prefix of the command, for example to enter a namespace. It must replace itself by the command
     (exec).
     """
-    bytecode_ensure()
+    ensure_bytecode()
     reader, writer = os.pipe()
     command = [*through, sys.executable, "-P", "-m", module, *arguments, "--report-fd", str(writer)]
     if not detach:
@@ -119,12 +119,12 @@ def supervise(
             start_new_session=True,
         )
     os.close(writer)
-    return Start(process, reader, home.path("log"))
+    return StartingSupervisor(process, reader, home.path("log"))
 
 
 def stop(home: Home, timeout_s: float = STOP_TIMEOUT_S) -> bool:
     """Stop all processes of the site of `home` and wait for their end; return False if none was running."""
-    others = members.living(home)
+    others = members.list_live_processes(home)
     if hidden := [member.name for member in others if not member.visible]:
         raise Refusal(
             "runs_elsewhere",
@@ -133,47 +133,56 @@ def stop(home: Home, timeout_s: float = STOP_TIMEOUT_S) -> bool:
             hint="stop the containers, for example with docker compose down",
         )
 
-    def left() -> set[int]:
+    def list_remaining_pids() -> set[int]:
         # A process that something else starts again is a new one, and stays.
-        pids = {member.head for member in members.living(home) if member in others}
-        return pids | ({pid} if (pid := table.running_pid(home)) is not None else set())
+        pids = {member.controlling_pid for member in members.list_live_processes(home) if member in others}
+        return pids | ({pid} if (pid := table.find_supervisor_pid(home)) is not None else set())
 
-    if not left():
+    if not list_remaining_pids():
         return False
     for number, seconds in ((signal.SIGTERM, timeout_s), (signal.SIGKILL, 5.0)):
-        for pid in left():
+        for pid in list_remaining_pids():
             if pid > 0:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, number)
         until = time.monotonic() + seconds
         while time.monotonic() < until:
-            if not left():
+            if not list_remaining_pids():
                 return True
             time.sleep(0.05)
-    raise TimeoutError(f"the site of {home.root} (pid {', '.join(map(str, left()))}) does not stop")
+    raise TimeoutError(
+        f"the site of {home.root} (pid {', '.join(map(str, list_remaining_pids()))}) does not stop"
+    )
 
 
-def status(home: Home) -> dict[str, Any]:
+def read_site_status(home: Home) -> dict[str, Any]:
     """Return the site's state, even if it is down: ready, url, home, did, peer_id, processes and more.
 
     `missing` has the commands of the processes that a site without a supervisor lacks.
     """
-    supervised, others = table.running_pid(home) is not None, members.living(home)
+    supervised, others = table.find_supervisor_pid(home) is not None, members.list_live_processes(home)
     site = table.read_json(home.path("run", "site.json")) if supervised else {}
-    known = site or table.read_json(home.path("run", "last.json"))
+    last_state = site or table.read_json(home.path("run", "last.json"))
     processes = table.read_json(home.path("run", "processes.json")).get("processes", []) if supervised else []
     # The network worker may start later or not at all: the site then uses HTTPS.
     all_run = all(entry["state"] == "running" for entry in processes if entry["name"] != NETWORK)
-    url, missing = next(iter(members.site_urls(home)), None), {}
+    url, missing = next(iter(members.list_site_urls(home)), None), {}
     if others and not supervised:
-        there = {name for one in others for name in one.name.split("+") if name != "web" or one.url}
-        if shared.kept(home) is None:  # a worker node needs only its worker
-            missing = {name: command for name, command in COMMANDS.items() if name not in there}
+        running_names = {
+            name for member in others for name in member.name.split("+") if name != "web" or member.url
+        }
+        if site_addresses.load_addresses(home) is None:  # a worker node needs only its worker
+            missing = {name: command for name, command in COMMANDS.items() if name not in running_names}
         site = {"ready": missing.keys() <= {"beat"}, "version": others[0].version}
     running = supervised or bool(others)
     processes += [
-        {"name": one.name, "pid": one.pid if one.visible else None, "state": "running", "restarts": 0}
-        for one in others
+        {
+            "name": member.name,
+            "pid": member.pid if member.visible else None,
+            "state": "running",
+            "restarts": 0,
+        }
+        for member in others
     ]
     return {
         "ready": bool(site.get("ready")) and all_run,
@@ -182,9 +191,9 @@ def status(home: Home) -> dict[str, Any]:
         "late_s": round(read_periodic_delay_s(home.path("run"))),
         "url": url,
         "home": str(home.root),
-        "did": known.get("did"),
-        "peer_id": known.get("peer_id"),
-        "node": known.get("name"),
+        "did": last_state.get("did"),
+        "peer_id": last_state.get("peer_id"),
+        "node": last_state.get("name"),
         # The version of the running code, which a `git pull` does not change. If the site is down, that of the
         # checkout.
         "version": site.get("version", "") if running else get_release_version(),
@@ -197,21 +206,21 @@ def status(home: Home) -> dict[str, Any]:
                 "pid": entry["pid"],
                 "state": entry["state"],
                 "restarts": entry["restarts"],
-                "pss_bytes": _memory(entry["name"], entry["pid"]),
+                "pss_bytes": _measure_memory(entry["name"], entry["pid"]),
             }
             for entry in processes
         ],
     }
 
 
-def _memory(name: str, pid: int | None) -> int:
+def _measure_memory(name: str, pid: int | None) -> int:
     if not pid:
         return 0
     # The supervisor's children have lines of their own.
-    return table.pss_bytes(pid) if name == "supervisor" else table.memory_bytes(pid)
+    return table.read_pss_bytes(pid) if name == "supervisor" else table.read_pss_with_children(pid)
 
 
-def remembered_port(home: Home) -> int | None:
+def read_last_port(home: Home) -> int | None:
     """Return the port of the last start."""
     port = table.read_json(home.path("run", "last.json")).get("port")
     return int(port) if port else None
@@ -219,7 +228,7 @@ def remembered_port(home: Home) -> int | None:
 
 def has_site(home: Home) -> bool:
     """Say whether a site of its own has run in this home. A worker node listens on no port, and remembers none."""
-    joined = shared.kept(home) or membership.read(home)
+    joined = site_addresses.load_addresses(home) or membership.read(home)
     last = table.read_json(home.path("run", "last.json"))
     # The stock commands and a restore note no start.
     listened = last["port"] if "port" in last else home.path("secrets", "cli-token").exists()

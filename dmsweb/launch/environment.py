@@ -30,24 +30,24 @@ UNFINISHED = ".dms-unfinished"
 CLEARING_S = 20.0
 
 
-class SetUpFault(Exception):
+class SetupError(Exception):
     """The environment cannot be created; the text says why and what to do."""
 
 
-def interpreter(root: str | os.PathLike[str]) -> str:
-    """Return the environment's Python after installing the locked packages; raise SetUpFault if that fails."""
+def ensure_interpreter(root: str | os.PathLike[str]) -> str:
+    """Return the environment's Python after installing the locked packages; raise SetupError if that fails."""
     checkout = Path(root)
-    folder = own_folder(checkout)
-    ensure(folder, checkout, "requirements.txt")
+    folder = get_venv_folder(checkout)
+    ensure_requirements(folder, checkout, "requirements.txt")
     return str(folder / "bin" / "python")
 
 
-def own_folder(checkout: Path) -> Path:
+def get_venv_folder(checkout: Path) -> Path:
     """Return the folder of the environment that `./dms` maintains."""
-    return place(checkout) / (".venv" if os.access(checkout, os.W_OK) else "venv")
+    return get_generated_files_root(checkout) / (".venv" if os.access(checkout, os.W_OK) else "venv")
 
 
-def place(checkout: Path) -> Path:
+def get_generated_files_root(checkout: Path) -> Path:
     """Return the folder of generated files: the checkout, or DMS_HOME if the checkout is read-only.
 
     An installed package has them from its build.
@@ -57,68 +57,68 @@ def place(checkout: Path) -> Path:
     return Home.from_environment().root
 
 
-def ensure(folder: Path, checkout: Path, lock: str) -> bool:
+def ensure_requirements(folder: Path, checkout: Path, lock: str) -> bool:
     """Bring the environment up to date with one lock file; return False if it already was."""
     requirements = checkout / lock
     stamp = folder / f".dms-{lock.removesuffix('.txt').replace('/', '-')}"
-    if _fresh(folder, stamp, _stamp(checkout, requirements)):
+    if _is_up_to_date(folder, stamp, _compute_stamp(checkout, requirements)):
         return False
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        with alone(folder, say):
-            if not _usable(folder):
-                _create(folder)
-            expected = _stamp(checkout, requirements)
-            if not _fresh(folder, stamp, expected):
+        with hold_install_lock(folder, print_setup_progress):
+            if not _is_usable(folder):
+                _create_venv(folder)
+            expected = _compute_stamp(checkout, requirements)
+            if not _is_up_to_date(folder, stamp, expected):
                 _install(folder, checkout, requirements)
                 stamp.write_text(expected)
     except OSError as error:
-        raise SetUpFault(
+        raise SetupError(
             f"cannot write {folder} ({error.strerror or error}); choose another DMS_HOME"
         ) from None
     return True
 
 
 @contextmanager
-def alone(folder: Path, tell: Callable[[str], object]) -> Iterator[None]:
+def hold_install_lock(folder: Path, report: Callable[[str], object]) -> Iterator[None]:
     """Install into `folder` alone: a second start says that it waits for the first."""
     with (folder / LOCK).open("w") as guard:
         try:
             fcntl.flock(guard, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            tell(f"waiting for another start, which installs into {folder}")
+            report(f"waiting for another start, which installs into {folder}")
             fcntl.flock(guard, fcntl.LOCK_EX)
         yield
 
 
-def ending_together() -> Callable[[], None] | None:
+def make_die_with_parent_hook() -> Callable[[], None] | None:
     """Return the `preexec_fn` of a process that must not outlive this one: its files would be in the next one's way."""
     if sys.platform != "linux":
         return None
     from dmsweb.launch.processes.forking import (
-        die_with,
-    )  # imported here because most commands install nothing
+        die_with_parent,  # imported here because most commands install nothing
+    )
 
     parent = os.getpid()
-    return lambda: die_with(parent)
+    return lambda: die_with_parent(parent)
 
 
-def _stamp(checkout: Path, requirements: Path) -> str:
+def _compute_stamp(checkout: Path, requirements: Path) -> str:
     digest = hashlib.sha256(requirements.read_bytes()).hexdigest()
     # The text is ASCII because the next command may read it with another locale.
     return f"{str(checkout).encode('ascii', 'backslashreplace').decode()}\n{digest}\n"
 
 
-def _fresh(folder: Path, stamp: Path, expected: str) -> bool:
+def _is_up_to_date(folder: Path, stamp: Path, expected: str) -> bool:
     try:
-        return stamp.read_text() == expected and _usable(folder)
+        return stamp.read_text() == expected and _is_usable(folder)
     except OSError:
         return False
 
 
-def python_version(folder: Path) -> tuple[int, ...]:
+def get_venv_python_version(folder: Path) -> tuple[int, ...]:
     """Return the major and minor version of the environment's Python, or of this one, which would create it."""
-    if _usable(folder):
+    if _is_usable(folder):
         return tuple(int(part) for part in _read_version(folder))
     return sys.version_info[:2]
 
@@ -129,7 +129,7 @@ def _read_version(folder: Path) -> list[str]:
     return text.partition("version = ")[2].partition("\n")[0].split(".")[:2]
 
 
-def _usable(folder: Path) -> bool:
+def _is_usable(folder: Path) -> bool:
     """Say whether the environment's Python exists and still has the version of its packages."""
     python = folder / "bin" / "python"
     try:
@@ -145,8 +145,8 @@ def _usable(folder: Path) -> bool:
     return True
 
 
-def _create(folder: Path) -> None:
-    say(f"creating the virtual environment {folder}")
+def _create_venv(folder: Path) -> None:
+    print_setup_progress(f"creating the virtual environment {folder}")
     _clear(folder)
     (folder / UNFINISHED).touch()
     if wheel := _find_pip_wheel():
@@ -166,20 +166,20 @@ def _find_pip_wheel() -> Path | None:
 
 
 def _run_creation_step(folder: Path, *command: str | Path) -> None:
-    done = subprocess.run(
+    completed = subprocess.run(
         command,
         env={**os.environ, "PIP_CONFIG_FILE": os.devnull},
         capture_output=True,
         text=True,
         check=False,
-        preexec_fn=ending_together(),  # noqa: PLW1509 - this process has one thread
+        preexec_fn=make_die_with_parent_hook(),  # noqa: PLW1509 - this process has one thread
     )
-    if done.returncode:
-        if "ensurepip" in done.stdout + done.stderr:
-            raise SetUpFault(
+    if completed.returncode:
+        if "ensurepip" in completed.stdout + completed.stderr:
+            raise SetupError(
                 "this Python cannot create virtual environments; install python3-venv (apt-get install python3-venv)"
             )
-        raise SetUpFault(f"creating {folder} failed: {(done.stderr or done.stdout).strip()}")
+        raise SetupError(f"creating {folder} failed: {(completed.stderr or completed.stdout).strip()}")
 
 
 def _clear(folder: Path) -> None:
@@ -196,12 +196,12 @@ def _clear(folder: Path) -> None:
 
 def _install(folder: Path, checkout: Path, requirements: Path) -> None:
     count = sum(1 for line in requirements.read_text().splitlines() if line[:1].isalnum())
-    say(f"installing {count} locked packages from {requirements.relative_to(checkout)}")
+    print_setup_progress(f"installing {count} locked packages from {requirements.relative_to(checkout)}")
     python = folder / "bin" / "python"
-    if not installer.install(python, checkout, requirements, ending_together()):
+    if not installer.install_with_uv(python, checkout, requirements, make_die_with_parent_hook()):
         _install_with_pip(python, requirements, count)
     for site in folder.glob("lib/python*/site-packages"):
-        (site / "dmsweb.pth").write_text(path_line(checkout))
+        (site / "dmsweb.pth").write_text(format_pth_line(checkout))
 
 
 def _install_with_pip(python: Path, requirements: Path, count: int) -> None:
@@ -211,7 +211,7 @@ def _install_with_pip(python: Path, requirements: Path, count: int) -> None:
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        preexec_fn=ending_together(),  # noqa: PLW1509 - this process has one thread
+        preexec_fn=make_die_with_parent_hook(),  # noqa: PLW1509 - this process has one thread
     ) as pip:
         tail: list[str] = []
         seen = 0
@@ -224,15 +224,15 @@ def _install_with_pip(python: Path, requirements: Path, count: int) -> None:
             )
             if line.startswith(("Collecting ", "Requirement already satisfied: ")):
                 seen += 1
-                _progress(seen, count, word.split("=")[0].split()[0])
+                _print_install_progress(seen, count, word.split("=")[0].split()[0])
             elif line.startswith("Installing collected"):
-                _progress(count, count, "installing")
-    _progress(0, 0, "")
+                _print_install_progress(count, count, "installing")
+    _print_install_progress(0, 0, "")
     if pip.returncode:
-        raise SetUpFault("installing the packages failed:\n  " + "\n  ".join(tail[-8:]))
+        raise SetupError("installing the packages failed:\n  " + "\n  ".join(tail[-8:]))
 
 
-def path_line(checkout: Path) -> str:
+def format_pth_line(checkout: Path) -> str:
     """Return the line of a .pth file that makes the checkout importable, in ASCII for any path.
 
     Python reads such files in the encoding of the locale, even in its UTF-8 mode. With LC_ALL=C it would not find a
@@ -241,16 +241,16 @@ def path_line(checkout: Path) -> str:
     return f"import sys; sys.path.append({ascii(str(checkout))})\n"
 
 
-def _progress(done: int, total: int, what: str) -> None:
+def _print_install_progress(done: int, total: int, what: str) -> None:
     if sys.stderr.isatty():
         text = f"  {done}/{total} {what}"[:78] if total else ""
         sys.stderr.write(f"\r\033[K{text}")
         sys.stderr.flush()
     elif total and (done % 10 == 0 or done == total):
-        say(f"  {done}/{total} {what}")
+        print_setup_progress(f"  {done}/{total} {what}")
 
 
-def say(text: str) -> None:
+def print_setup_progress(text: str) -> None:
     """Tell the person who waits what happens now."""
     sys.stderr.write(f"{text}\n")
     sys.stderr.flush()

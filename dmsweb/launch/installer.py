@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 LOCK = "requirements/uv.txt"
-Before = Callable[[], None] | None
+PreexecHook = Callable[[], None] | None
 
 # pip's setting, and the option of uv for each of its values.
 OPTIONS = {
@@ -28,23 +28,23 @@ OPTIONS = {
 VARIABLES = {"cert": "SSL_CERT_FILE", "proxy": "ALL_PROXY", "default-timeout": "UV_HTTP_TIMEOUT"}
 
 
-def install(python: Path, checkout: Path, requirements: Path, before: Before) -> bool:
+def install_with_uv(python: Path, checkout: Path, requirements: Path, preexec: PreexecHook) -> bool:
     """Install the packages of a lock file; return False if that did not work, so that pip can tell why.
 
-    `before` runs in the new process before its program starts.
+    `preexec` runs in the new process before its program starts.
     """
-    program = shutil.which("uv") or _brought(python, checkout, before)
+    program = shutil.which("uv") or _bootstrap_uv(python, checkout, preexec)
     if not program:
         return False
-    settings = _pip_settings(python)
+    settings = _read_pip_settings(python)
     command = [program, "pip", "install", "--quiet", "--python", str(python), "--no-deps", "--require-hashes"]
     # pip, too, takes the fitting file from whatever index has it, and compiles what it installs.
-    command += ["--index-strategy", "unsafe-best-match", "--compile-bytecode", *options(settings)]
-    environment = {**variables(settings), **os.environ}
-    return _run([*command, "-r", str(requirements)], environment, before)
+    command += ["--index-strategy", "unsafe-best-match", "--compile-bytecode", *build_uv_options(settings)]
+    environment = {**build_uv_environment(settings), **os.environ}
+    return _run([*command, "-r", str(requirements)], environment, preexec)
 
 
-def options(settings: Mapping[str, str]) -> Iterator[str]:
+def build_uv_options(settings: Mapping[str, str]) -> Iterator[str]:
     """Return uv's options for pip's settings. A value can have several items; folders that are missing are left out."""
     for name, option in OPTIONS.items():
         for item in settings.get(name, "").split():
@@ -54,12 +54,12 @@ def options(settings: Mapping[str, str]) -> Iterator[str]:
         yield "--no-index"
 
 
-def variables(settings: Mapping[str, str]) -> dict[str, str]:
+def build_uv_environment(settings: Mapping[str, str]) -> dict[str, str]:
     """Return the variables of uv's environment for pip's settings."""
     return {variable: settings[name] for name, variable in VARIABLES.items() if name in settings}
 
 
-def settings_read(listing: str) -> dict[str, str]:
+def parse_pip_settings(listing: str) -> dict[str, str]:
     """Read the output of `pip config list`, lines such as `global.index-url='https://..'`.
 
     As in pip, the environment is stronger than settings for `install`, and these than those for all commands.
@@ -76,7 +76,7 @@ def settings_read(listing: str) -> dict[str, str]:
     return {name: value for level in levels.values() for name, value in level.items()}
 
 
-def _brought(python: Path, checkout: Path, before: Before) -> str:
+def _bootstrap_uv(python: Path, checkout: Path, preexec: PreexecHook) -> str:
     """Return the path of a uv that pip has installed beside `python`, or an empty text."""
     program = python.parent / "uv"
     lock = checkout / LOCK
@@ -94,17 +94,17 @@ def _brought(python: Path, checkout: Path, before: Before) -> str:
         ]
         # pip is installed without bytecode. Let it keep what it compiles, for its next calls.
         environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
-        _run([*command, "--no-deps", "--require-hashes", "-r", str(lock)], environment, before)
+        _run([*command, "--no-deps", "--require-hashes", "-r", str(lock)], environment, preexec)
     return str(program) if program.exists() else ""
 
 
-def _pip_settings(python: Path) -> dict[str, str]:
-    done = subprocess.run(
+def _read_pip_settings(python: Path) -> dict[str, str]:
+    completed = subprocess.run(
         [str(python), "-m", "pip", "config", "list"], capture_output=True, text=True, check=False
     )
-    return settings_read(done.stdout)
+    return parse_pip_settings(completed.stdout)
 
 
-def _run(command: list[str], environment: Mapping[str, str], before: Before) -> bool:
-    done = subprocess.run(command, env=environment, capture_output=True, check=False, preexec_fn=before)  # noqa: PLW1509
-    return done.returncode == 0
+def _run(command: list[str], environment: Mapping[str, str], preexec: PreexecHook) -> bool:
+    completed = subprocess.run(command, env=environment, capture_output=True, check=False, preexec_fn=preexec)  # noqa: PLW1509
+    return completed.returncode == 0

@@ -20,18 +20,18 @@ from typing import IO
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from dmsweb.home import Home
-from dmsweb.launch.broker import broker_answers
+from dmsweb.launch.broker import is_broker_responding
 from dmsweb.launch.processes import members, recipes
-from dmsweb.launch.processes.child import Child
-from dmsweb.launch.report import StartFault
+from dmsweb.launch.processes.child import SupervisedProcess
+from dmsweb.launch.report import StartupError
 
-LOOK_S = 0.5
-PATIENCE_S = 10.0
+POLL_S = 0.5
+START_TIMEOUT_S = 10.0
 
 
-def broker_ensure(home: Home, member: Path) -> None:
-    """Start a keeper for this process and wait for Redis, unless REDIS_URL names another. Raises StartFault."""
-    recipe = recipes.broker_recipe(home, {})
+def ensure_broker(home: Home, member: Path) -> None:
+    """Start a keeper for this process and wait for Redis, unless REDIS_URL names another. Raises StartupError."""
+    recipe = recipes.build_broker_recipe(home, {})
     if recipe is None:
         return
     with recipe.log.open("ab") as log:
@@ -45,25 +45,25 @@ def broker_ensure(home: Home, member: Path) -> None:
             start_new_session=True,
             check=False,
         )
-    until = time.monotonic() + PATIENCE_S
-    while not broker_answers(home) and time.monotonic() < until:
+    until = time.monotonic() + START_TIMEOUT_S
+    while not is_broker_responding(home) and time.monotonic() < until:
         time.sleep(0.02)
 
 
-def broker_take(home: Home) -> IO[str]:
-    """Return the lock for a supervisor. Raises StartFault if the site runs without one."""
-    while not (running := members.living(home)):
-        if lock := _lock(home):
+def acquire_broker_lock(home: Home) -> IO[str]:
+    """Return the lock for a supervisor. Raises StartupError if the site runs without one."""
+    while not (running := members.list_live_processes(home)):
+        if lock := _try_lock(home):
             return lock
         time.sleep(0.05)  # the last process has just ended, and its keeper follows
     names = ", ".join(f"{member.name} (pid {member.pid})" for member in running)
-    raise StartFault(
+    raise StartupError(
         f"the site in {home.root} is already running, without a supervisor: {names}",
         f"{DMS} down stops these processes",
     )
 
 
-def _lock(home: Home) -> IO[str] | None:
+def _try_lock(home: Home) -> IO[str] | None:
     file = home.path("run", "redis.lock").open("w")
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -73,20 +73,20 @@ def _lock(home: Home) -> IO[str] | None:
     return file
 
 
-def _keep(home: Home) -> None:
+def _run_broker_while_needed(home: Home) -> None:
     """Run Redis, again if it ends, until the site has no process."""
-    recipe = recipes.broker_recipe(home, {})
+    recipe = recipes.build_broker_recipe(home, {})
     assert recipe is not None
-    redis = Child(recipe)
+    redis = SupervisedProcess(recipe)
     redis.start(time.monotonic(), {})
-    while members.living(home):
-        time.sleep(LOOK_S)
+    while members.list_live_processes(home):
+        time.sleep(POLL_S)
         redis.poll(time.monotonic())
-        if redis.due(time.monotonic()):
+        if redis.is_restart_due(time.monotonic()):
             redis.start(time.monotonic(), {})
     redis.terminate()
     until = time.monotonic() + NUMBERS.stop_grace_s
-    while not redis.gone() and time.monotonic() < until:
+    while not redis.reap_if_exited() and time.monotonic() < until:
         time.sleep(0.02)
     redis.kill()
 
@@ -97,13 +97,13 @@ def main(member: Path) -> None:
     if os.fork():
         return
     home = Home.from_environment()
-    while members.lives(member):
-        if lock := _lock(home):
+    while members.is_process_alive(member):
+        if lock := _try_lock(home):
             with lock:
                 # The supervisor of an earlier release runs its Redis without the lock.
-                if not broker_answers(home):
-                    _keep(home)
-        time.sleep(LOOK_S)
+                if not is_broker_responding(home):
+                    _run_broker_while_needed(home)
+        time.sleep(POLL_S)
 
 
 if __name__ == "__main__":

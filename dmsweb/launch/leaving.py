@@ -21,10 +21,10 @@ def main() -> int:
     from dmsweb.setup.worker_node import leave_site
 
     try:
-        answer = {"node": leave_site()}
+        document = {"node": leave_site()}
     except Refusal as refusal:
-        answer = {"fault": refusal.detail, "hint": refusal.hint, "code": refusal.code}
-    sys.stdout.write(json.dumps(answer) + "\n")
+        document = {"fault": refusal.detail, "hint": refusal.hint, "code": refusal.code}
+    sys.stdout.write(json.dumps(document) + "\n")
     return 0
 
 

@@ -9,23 +9,23 @@ from __future__ import annotations
 import errno
 import socket
 
-from dmsweb.launch.report import StartFault
+from dmsweb.launch.report import StartupError
 
 
-def listening(bind: str, port: int, remembered: int = 0) -> socket.socket:
+def open_listener(bind: str, port: int, remembered: int = 0) -> socket.socket:
     """Return a listening socket. Port 0 means the remembered port if it is free, otherwise any free one."""
     if port == 0 and remembered:
         try:
-            return _bound(bind, remembered)
+            return _bind_and_listen(bind, remembered)
         except OSError:
             pass
     try:
-        return _bound(bind, port)
+        return _bind_and_listen(bind, port)
     except OSError as error:
-        raise _fault(bind, port, error) from None
+        raise _translate_bind_error(bind, port, error) from None
 
 
-def _bound(bind: str, port: int) -> socket.socket:
+def _bind_and_listen(bind: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in bind else socket.AF_INET
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
@@ -38,31 +38,31 @@ def _bound(bind: str, port: int) -> socket.socket:
     return listener
 
 
-def _fault(bind: str, port: int, error: OSError) -> StartFault:
+def _translate_bind_error(bind: str, port: int, error: OSError) -> StartupError:
     if error.errno == errno.EADDRINUSE:
-        return StartFault(
+        return StartupError(
             f"port {port} on {bind} is in use",
             "choose another with --port N (or DMS_PORT=N); 0 chooses a free one",
         )
     if error.errno == errno.EACCES:
-        return StartFault(
+        return StartupError(
             f"port {port} needs more rights than you have", "choose a port above 1023 with --port N"
         )
     if error.errno == errno.EADDRNOTAVAIL:
-        return StartFault(
+        return StartupError(
             f"{bind} is not an address of this machine", "choose another with --bind, e.g. 127.0.0.1"
         )
-    return StartFault(
+    return StartupError(
         f"cannot listen on {bind} port {port}: {error.strerror or error}", "choose another --bind or --port"
     )
 
 
-def site_url(bind: str, port: int, scheme: str = "http") -> str:
+def build_local_site_url(bind: str, port: int, scheme: str = "http") -> str:
     """Return the site's address for a browser on this machine."""
     host = {"0.0.0.0": "127.0.0.1", "::": "[::1]"}.get(bind, f"[{bind}]" if ":" in bind else bind)
     return f"{scheme}://{host}:{port}"
 
 
-def reachable(bind: str) -> str:
+def resolve_wildcard_address(bind: str) -> str:
     """Return the address on which this machine reaches its own listener."""
     return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bind, bind)

@@ -18,8 +18,8 @@ from collections.abc import Callable
 from typing import IO, Any
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.launch.preparing import Prepared
-from dmsweb.launch.processes.forking import serve
+from dmsweb.launch.preparation import PreparationResult
+from dmsweb.launch.processes.forking import serve_fork_requests
 
 
 def main() -> int:
@@ -28,7 +28,7 @@ def main() -> int:
     gc.disable()
     supervisor = socket.socket(fileno=int(os.environ.pop("DMS_FORK_FD")))
     with os.fdopen(int(os.environ.pop("DMS_RESULT_FD")), "w", buffering=1) as report:
-        _say(report, progress="loading")
+        _send_report(report, progress="loading")
         os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
         import django
 
@@ -37,42 +37,42 @@ def main() -> int:
         django.setup()
         if not os.fork():
             supervisor.close()
-            return _report(report)
+            return _prepare_and_report(report)
     from node.status import counters
 
-    serve(supervisor, begin=counters.reserve_metric_files)
+    serve_fork_requests(supervisor, after_fork=counters.reserve_metric_files)
     return 0
 
 
-def _say(report: IO[str], **document: Any) -> None:
+def _send_report(report: IO[str], **document: Any) -> None:
     report.write(json.dumps(document) + "\n")
 
 
-def _report(report: IO[str]) -> int:
+def _prepare_and_report(report: IO[str]) -> int:
     """Prepare the site and say how that ended."""
-    from dmsweb.accounts.password.hasher import in_this_process
+    from dmsweb.accounts.password.hasher import hash_in_this_process
 
     prepare = _join if "DMS_JOIN_AS" in os.environ else _prepare
     try:
         # Beside pages a hash gives way to everything else and is given up after a while. Here nobody else waits, and on
         # a busy machine it would never be done.
-        with in_this_process():
-            _say(report, done=prepare(lambda text: _say(report, progress=text)))
+        with hash_in_this_process():
+            _send_report(report, done=prepare(lambda text: _send_report(report, progress=text)))
     except (Refusal, OSError, ValueError) as error:
-        _say(report, fault=str(error), hint=getattr(error, "hint", ""))
+        _send_report(report, fault=str(error), hint=getattr(error, "hint", ""))
         return 1
     return 0
 
 
-def _prepare(progress: Callable[[str], None]) -> Prepared:
+def _prepare(progress: Callable[[str], None]) -> PreparationResult:
     from capabilities.key import custody
     from dmsweb.setup import hosts
     from dmsweb.setup.prepare import prepare
     from node.models import Peer
 
     prepared = prepare(progress)
-    node = hosts.lead_begin()
-    return Prepared(
+    node = hosts.start_leading()
+    return PreparationResult(
         keys=custody.export_keys_for_children(),
         admin_password=prepared.admin_password,
         did=node.identity.did,
@@ -82,7 +82,7 @@ def _prepare(progress: Callable[[str], None]) -> Prepared:
     )
 
 
-def _join(progress: Callable[[str], None]) -> Prepared:
+def _join(progress: Callable[[str], None]) -> PreparationResult:
     from dmsweb.setup.worker_node import join_site
 
     return join_site(os.environ["DMS_JOIN_AS"], progress)

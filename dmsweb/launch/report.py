@@ -12,7 +12,7 @@ import os
 from typing import Any
 
 
-class StartFault(Exception):
+class StartupError(Exception):
     """The site cannot start; `hint` says what to do."""
 
     def __init__(self, detail: str, hint: str = "") -> None:
@@ -21,13 +21,13 @@ class StartFault(Exception):
         self.hint = hint
 
 
-class Report:
+class StartupReporter:
     """The writing end of the reports. It does nothing without a descriptor, or after the reader has closed the pipe."""
 
     def __init__(self, descriptor: int | None) -> None:
         self._descriptor = descriptor
 
-    def say(self, **document: Any) -> None:
+    def send(self, **document: Any) -> None:
         """Send one report."""
         if self._descriptor is None:
             return

@@ -11,17 +11,17 @@ from typing import ClassVar
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS, ROOT
-from dmsweb.env import env_text, tls_self
+from dmsweb.env import env_text, is_tls_self_signed
 from dmsweb.home import Home
-from dmsweb.launch import optional, shared
-from dmsweb.launch.broker import broker_url
+from dmsweb.launch import p2p_packages, site_addresses
+from dmsweb.launch.broker import build_embedded_broker_url
 from dmsweb.launch.hosts import membership
-from dmsweb.launch.hosts.election import Following, Leading
-from dmsweb.launch.listen import site_url
-from dmsweb.launch.preparing import Prepared
+from dmsweb.launch.hosts.election import FollowerStatus, LeaderStatus
+from dmsweb.launch.listen import build_local_site_url
+from dmsweb.launch.preparation import PreparationResult
 from dmsweb.launch.processes import recipes
-from dmsweb.launch.processes.child import Recipe
-from dmsweb.launch.report import StartFault
+from dmsweb.launch.processes.child import ProcessRecipe
+from dmsweb.launch.report import StartupError
 from node.hosts.rules.lease import TERM_VARIABLE
 from node.peers.rules import hosting
 
@@ -29,149 +29,154 @@ OTHER_RELEASE_HINT = f"bring this checkout to the release of the site, then star
 
 
 @dataclass
-class Role(ABC):
+class SupervisorRole(ABC):
     """The processes that a supervisor runs together. `standing` is None in a site with one host."""
 
     listens: ClassVar[bool]
     home: Home
     bind: str
     port: int
-    standing: Leading | Following | None = None
+    standing: LeaderStatus | FollowerStatus | None = None
     # The reason why there is no libp2p network; empty if there is one.
     network_words: str = ""
 
-    def environment(self) -> dict[str, str]:
+    def build_environment(self) -> dict[str, str]:
         """Return the variables of the preparation and of all processes."""
-        several = self.standing is not None or shared.names_several(self.home)
+        several = self.standing is not None or site_addresses.has_several_database_hosts(self.home)
         failover = {"DMS_FAILOVER": env_text("DMS_FAILOVER", "1")} if several else {}
-        return recipes.site_environment(self.home, self.bind, self.port) | failover
+        return recipes.build_site_environment(self.home, self.bind, self.port) | failover
 
-    def broker(self, environment: dict[str, str]) -> Recipe | None:
+    def build_broker_recipe(self, environment: dict[str, str]) -> ProcessRecipe | None:
         """Return the Redis that starts beside the preparation, if there is one."""
         return None
 
     @abstractmethod
-    def recipes(
-        self, environment: dict[str, str], prepared: Prepared, listener: socket.socket | None
-    ) -> list[Recipe]:
+    def build_recipes(
+        self, environment: dict[str, str], prepared: PreparationResult, listener: socket.socket | None
+    ) -> list[ProcessRecipe]:
         """Return the processes that start after the preparation."""
 
-    def needed_now(self) -> Recipe | None:
-        """Return a further process that is needed by now. Raises StartFault if the role cannot go on."""
+    def take_deferred_recipe(self) -> ProcessRecipe | None:
+        """Return a further process that is needed by now. Raises StartupError if the role cannot go on."""
         return None
 
     @abstractmethod
-    def url(self) -> str | None:
+    def get_site_url(self) -> str | None:
         """Return the address at which commands on this machine reach the site."""
 
 
 @dataclass
-class SiteRole(Role):
+class SiteRole(SupervisorRole):
     """Redis, the web processes, the workers with beat, and the network worker."""
 
     listens = True
     # The network worker of a site that knows no other one yet, or lacks the packages.
-    _network_later: Recipe | None = None
+    _network_later: ProcessRecipe | None = None
 
-    def environment(self) -> dict[str, str]:
-        term = {TERM_VARIABLE: str(self.standing.term)} if isinstance(self.standing, Leading) else {}
-        return super().environment() | term
+    def build_environment(self) -> dict[str, str]:
+        term = {TERM_VARIABLE: str(self.standing.term)} if isinstance(self.standing, LeaderStatus) else {}
+        return super().build_environment() | term
 
-    def broker(self, environment: dict[str, str]) -> Recipe | None:
-        return recipes.broker_recipe(self.home, environment)
+    def build_broker_recipe(self, environment: dict[str, str]) -> ProcessRecipe | None:
+        return recipes.build_broker_recipe(self.home, environment)
 
-    def recipes(
-        self, environment: dict[str, str], prepared: Prepared, listener: socket.socket | None
-    ) -> list[Recipe]:
+    def build_recipes(
+        self, environment: dict[str, str], prepared: PreparationResult, listener: socket.socket | None
+    ) -> list[ProcessRecipe]:
         assert listener is not None
         node_id = prepared["node_id"]
         webs = [
-            recipes.web_recipe(self.home, environment, listener, node_id, name)
-            for name in recipes.names("web", NUMBERS.web_processes)
+            recipes.build_web_recipe(self.home, environment, listener, node_id, name)
+            for name in recipes.list_process_names("web", NUMBERS.web_processes)
         ]
-        worker = functools.partial(recipes.worker_recipe, self.home, environment, node_id)
+        worker = functools.partial(recipes.build_worker_recipe, self.home, environment, node_id)
         if hosting.is_p2p_enabled():
             self._network_later = worker(recipes.NETWORK, f"--queues={recipes.NETWORK}")
             if prepared["knows_sites"] or hosting.needs_p2p_host_at_start(self.bind):
-                self.home.network_needed.touch()
+                self.home.network_needed_file.touch()
             self._check_network_packages()
         else:
             self.network_words = f"off (DMS_P2P): {hosting.HTTPS_ONLY_TEXT}"
-        network = self.needed_now()
+        network = self.take_deferred_recipe()
         option = f"--exclude-queues={recipes.NETWORK}" if network else "--without-libp2p"
         workers = [
-            worker(name, "--beat", option) for name in recipes.names("worker", NUMBERS.worker_processes)
+            worker(name, "--beat", option)
+            for name in recipes.list_process_names("worker", NUMBERS.worker_processes)
         ]
         return [*webs, *workers, *([network] if network else [])]
 
     def _check_network_packages(self) -> None:
         """Note why libp2p is missing, or else tell the site's processes that they can ask for the network worker."""
-        why = optional.missing(ROOT)
-        self.network_words = f"{why}: {hosting.HTTPS_ONLY_TEXT}" if why else ""
-        if not why and not self.home.network_needed.exists():
-            self.home.network_later.touch()
+        reason = p2p_packages.describe_why_missing(ROOT)
+        self.network_words = f"{reason}: {hosting.HTTPS_ONLY_TEXT}" if reason else ""
+        if not reason and not self.home.network_needed_file.exists():
+            self.home.network_on_demand_file.touch()
 
-    def needed_now(self) -> Recipe | None:
+    def take_deferred_recipe(self) -> ProcessRecipe | None:
         if self._network_later is None:
             return None
         if self.network_words:
             self._check_network_packages()  # they may be installed while the site runs, as after the demo
-        if self.network_words or not self.home.network_needed.exists():
+        if self.network_words or not self.home.network_needed_file.exists():
             return None
         network, self._network_later = self._network_later, None
         return network
 
-    def url(self) -> str:
-        return site_url(self.bind, self.port, "https" if tls_self() else "http")
+    def get_site_url(self) -> str:
+        return build_local_site_url(self.bind, self.port, "https" if is_tls_self_signed() else "http")
 
 
 @dataclass
-class WorkerRole(Role):
+class WorkerRole(SupervisorRole):
     """A single worker, without web server and broker. If the site changes to another release, the role ends."""
 
     listens = False
     name: str = ""
 
     def __post_init__(self) -> None:
-        self._refused.unlink(missing_ok=True)
+        self._refusal_file.unlink(missing_ok=True)
 
     @property
-    def _refused(self) -> Path:
+    def _refusal_file(self) -> Path:
         """The file into which the worker writes why it ends."""
         return self.home.path("run", "refused")
 
-    def environment(self) -> dict[str, str]:
+    def build_environment(self) -> dict[str, str]:
         environment = {
-            **super().environment(),
-            **shared.missing(self.home),
+            **super().build_environment(),
+            **site_addresses.load_unset_variables(self.home),
             "DMS_JOIN_AS": self.name,
-            "DMS_REFUSED_FILE": str(self._refused),
+            "DMS_REFUSED_FILE": str(self._refusal_file),
         }
-        if isinstance(self.standing, Following) and self.standing.broker:
-            known = environment.get("REDIS_URL") or env_text("REDIS_URL") or broker_url(self.home)
-            moved = shared.at_address(known, self.standing.broker)
+        if isinstance(self.standing, FollowerStatus) and self.standing.broker:
+            redis_url = (
+                environment.get("REDIS_URL") or env_text("REDIS_URL") or build_embedded_broker_url(self.home)
+            )
+            moved = site_addresses.replace_broker_address(redis_url, self.standing.broker)
             environment |= {"REDIS_URL": moved, "REDIS_URL_FILE": ""}
         return environment
 
-    def recipes(
-        self, environment: dict[str, str], prepared: Prepared, listener: socket.socket | None
-    ) -> list[Recipe]:
+    def build_recipes(
+        self, environment: dict[str, str], prepared: PreparationResult, listener: socket.socket | None
+    ) -> list[ProcessRecipe]:
         if not membership.is_host(self.home):
             database, broker = (
                 environment.get(name) or env_text(name) for name in ("DATABASE_URL", "REDIS_URL")
             )
-            shared.keep(self.home, shared.Shared(database, broker, prepared["host_did"]))
-        known = {**environment, "DMS_HOST_DID": prepared["host_did"]}
-        return [recipes.worker_recipe(self.home, known, prepared["node_id"], "worker")]
+            site_addresses.save_addresses(
+                self.home, site_addresses.SharedAddresses(database, broker, prepared["host_did"])
+            )
+        worker_environment = {**environment, "DMS_HOST_DID": prepared["host_did"]}
+        return [recipes.build_worker_recipe(self.home, worker_environment, prepared["node_id"], "worker")]
 
-    def needed_now(self) -> None:
-        if self._refused.exists():
-            raise StartFault(self._refused.read_text(), OTHER_RELEASE_HINT)
+    def take_deferred_recipe(self) -> None:
+        if self._refusal_file.exists():
+            raise StartupError(self._refusal_file.read_text(), OTHER_RELEASE_HINT)
 
-    def url(self) -> str | None:
+    def get_site_url(self) -> str | None:
         # A worker node has no token, so its commands cannot use the site.
         return (
             self.standing.url
-            if isinstance(self.standing, Following) and membership.is_host(self.home)
+            if isinstance(self.standing, FollowerStatus) and membership.is_host(self.home)
             else None
         )

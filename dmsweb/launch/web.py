@@ -10,13 +10,13 @@ from pathlib import Path
 import uvicorn
 
 from capabilities.config.numbers import NUMBERS
-from dmsweb.env import tls_self
+from dmsweb.env import is_tls_self_signed
 from dmsweb.home import Home
 
 GRACE_S = 3
 
 
-def server() -> uvicorn.Server:
+def build_server() -> uvicorn.Server:
     """Load the site and return its server. When that stops, open requests get GRACE_S seconds, and WebSockets close."""
     public = bool(os.environ.get("DMS_PUBLIC_URL"))
     config = uvicorn.Config(
@@ -37,7 +37,7 @@ def server() -> uvicorn.Server:
         timeout_keep_alive=int(NUMBERS.peer_connection_kept_s * 2),
         timeout_graceful_shutdown=GRACE_S,
     )
-    if tls_self():
+    if is_tls_self_signed():
         home = Home.from_environment()
         config.ssl_keyfile = home.path("tls", "key.pem")
         config.ssl_certfile = home.path("tls", "certificate.pem")
@@ -49,7 +49,7 @@ def server() -> uvicorn.Server:
 
 def main() -> None:
     """Serve until a signal stops the process."""
-    loaded = server()
+    loaded = build_server()
     listener = socket.socket(fileno=int(os.environ["DMS_LISTEN_FD"]))
     Path(os.environ["DMS_ALIVE_FILE"]).write_text(f"{os.getpid()}\n")
     loaded.run(sockets=[listener])

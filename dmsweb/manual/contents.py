@@ -28,7 +28,7 @@ LINK = re.compile(r"\[([^\]]+)\]\(([\w-]+)\.md\)")
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class ContentsEntry:
     """One page in the table of contents."""
 
     name: str
@@ -41,38 +41,42 @@ class Chapter:
     """The pages for one thing that people want to do."""
 
     title: str
-    entries: tuple[Entry, ...]
+    entries: tuple[ContentsEntry, ...]
 
 
 @cache
-def chapters() -> tuple[Chapter, ...]:
+def load_chapters() -> tuple[Chapter, ...]:
     """Return each heading of the contents whose table lists pages."""
     _, *parts = HEADING.split((DOCS / f"{CONTENTS}.md").read_text(encoding="utf-8"))
-    found = (Chapter(title, _entries(text)) for title, text in zip(parts[::2], parts[1::2], strict=True))
-    return tuple(chapter for chapter in found if chapter.entries)
+    parsed = (
+        Chapter(title, _parse_entries(text)) for title, text in zip(parts[::2], parts[1::2], strict=True)
+    )
+    return tuple(chapter for chapter in parsed if chapter.entries)
 
 
-def _entries(text: str) -> tuple[Entry, ...]:
+def _parse_entries(text: str) -> tuple[ContentsEntry, ...]:
     return tuple(
-        Entry(name, title, topic.replace("`", ""))
+        ContentsEntry(name, title, topic.replace("`", ""))
         for links, topic in ROW.findall(text)
         for title, name in LINK.findall(links)
     )
 
 
-def chapter_of(name: str) -> Chapter | None:
+def find_chapter(name: str) -> Chapter | None:
     """Return the chapter that lists the page."""
-    return next((one for one in chapters() if any(entry.name == name for entry in one.entries)), None)
+    return next(
+        (chapter for chapter in load_chapters() if any(entry.name == name for entry in chapter.entries)), None
+    )
 
 
 @cache
-def sources() -> dict[str, Path]:
+def map_page_sources() -> dict[str, Path]:
     """Return the Markdown of each page by its name. Addresses are looked up here, and never joined to a path."""
     return {path.stem: path for path in sorted(DOCS.glob("*.md"))}
 
 
 @cache
-def attachments() -> dict[str, Path]:
+def map_attachments() -> dict[str, Path]:
     """Return the pictures and documents to which pages link, by their paths in `docs/`."""
     files = (*DOCS.glob("*.json"), *DOCS.glob("pictures/*"))
     return {path.relative_to(DOCS).as_posix(): path for path in files}

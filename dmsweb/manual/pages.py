@@ -17,14 +17,14 @@ from urllib.parse import urlsplit
 from django.urls import reverse
 from django.utils.safestring import SafeString
 
-from dmsweb.manual.contents import attachments, sources
+from dmsweb.manual.contents import map_attachments, map_page_sources
 
 if TYPE_CHECKING:
     from markdown_it.token import Token
 
 
 @dataclass(frozen=True, slots=True)
-class Section:
+class ManualSection:
     """A heading, and the plain text up to the next one."""
 
     level: int
@@ -34,12 +34,12 @@ class Section:
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class ManualPage:
     """One page of the manual. Its first section has its title."""
 
     name: str
     html: SafeString
-    sections: tuple[Section, ...]
+    sections: tuple[ManualSection, ...]
 
     @property
     def title(self) -> str:
@@ -47,52 +47,52 @@ class Page:
         return self.sections[0].title
 
     @property
-    def outline(self) -> list[Section]:
+    def outline(self) -> list[ManualSection]:
         """The main sections below the title."""
         return [section for section in self.sections if section.level == 2]
 
 
 @cache
-def page_of(name: str) -> Page:
-    """Return the page that `sources` has under this name."""
-    return parse(name, sources()[name].read_text(encoding="utf-8"))
+def load_manual_page(name: str) -> ManualPage:
+    """Return the page that `map_page_sources` has under this name."""
+    return parse_manual_page(name, map_page_sources()[name].read_text(encoding="utf-8"))
 
 
-def parse(name: str, markdown: str) -> Page:
+def parse_manual_page(name: str, markdown: str) -> ManualPage:
     """Return the page with this text. HTML in the text is shown as text."""
     from markdown_it import MarkdownIt  # only Help needs it, so other processes do not load it
 
     reader = MarkdownIt("commonmark", {"html": False}).enable("table")
     tokens = reader.parse(markdown)
-    sections = tuple(_sections(tokens))
+    sections = tuple(_extract_sections(tokens))
     _label_cells(tokens)
     for token in tokens:
         _relink(token.children or [])
-    return Page(name, SafeString(reader.renderer.render(tokens, reader.options, {})), sections)
+    return ManualPage(name, SafeString(reader.renderer.render(tokens, reader.options, {})), sections)
 
 
-def anchor_of(title: str) -> str:
+def format_heading_anchor(title: str) -> str:
     """Return the anchor that a heading has on GitHub, so that the same links work everywhere."""
     return re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")
 
 
-def _sections(tokens: Sequence[Token]) -> Iterator[Section]:
+def _extract_sections(tokens: Sequence[Token]) -> Iterator[ManualSection]:
     """Yield the sections, and give each heading its anchor."""
     seen: Counter[str] = Counter()
     starts = [place for place, token in enumerate(tokens) if token.type == "heading_open"]
     for start, end in pairwise([*starts, len(tokens)]):
-        title = _plain(tokens[start + 1])
-        words = anchor_of(title)
-        anchor = f"{words}-{seen[words]}" if seen[words] else words
-        seen[words] += 1
+        title = _extract_text(tokens[start + 1])
+        slug = format_heading_anchor(title)
+        anchor = f"{slug}-{seen[slug]}" if seen[slug] else slug
+        seen[slug] += 1
         tokens[start].attrSet("id", anchor)
-        text = " ".join(" ".join(map(_plain, tokens[start + 2 : end])).split())
-        yield Section(int(tokens[start].tag[1]), title, anchor, text)
+        text = " ".join(" ".join(map(_extract_text, tokens[start + 2 : end])).split())
+        yield ManualSection(int(tokens[start].tag[1]), title, anchor, text)
 
 
-def _plain(token: Token) -> str:
+def _extract_text(token: Token) -> str:
     if token.children is not None:
-        return "".join(map(_plain, token.children))
+        return "".join(map(_extract_text, token.children))
     return " " if token.type == "softbreak" else token.content
 
 
@@ -104,7 +104,7 @@ def _label_cells(tokens: Sequence[Token]) -> None:
         if token.type == "table_open":
             columns = []
         elif token.type == "th_open":
-            columns.append(_plain(content))
+            columns.append(_extract_text(content))
             token.attrs = {}  # an alignment would be an inline style, which the site's policy forbids
         elif token.type == "tr_open":
             column = 0
@@ -118,22 +118,22 @@ def _relink(tokens: Sequence[Token]) -> None:
     tag = "a"
     for token in tokens:
         if token.type == "image":
-            token.attrSet("src", _address(str(token.attrs["src"])))
+            token.attrSet("src", _resolve_link(str(token.attrs["src"])))
         elif token.type == "link_open":
             target = str(token.attrs["href"])
-            address = _address(target)
+            address = _resolve_link(target)
             token.tag = tag = "a" if address else "span"
             token.attrs = {"href": address} if address else {"title": f"In the source: {target.lstrip('./')}"}
         elif token.type == "link_close":
             token.tag = tag
 
 
-def _address(target: str) -> str:
+def _resolve_link(target: str) -> str:
     """Return where a link of the Markdown leads in Help; empty if the site does not have that file."""
     parts = urlsplit(target)
     name = parts.path.removesuffix(".md")
     if parts.scheme or not parts.path:
         return target
-    if name in sources():
+    if name in map_page_sources():
         return reverse("help-page", args=[name], fragment=parts.fragment or None)
-    return reverse("help-file", args=[parts.path]) if parts.path in attachments() else ""
+    return reverse("help-file", args=[parts.path]) if parts.path in map_attachments() else ""

@@ -10,9 +10,9 @@ from django.shortcuts import redirect, render
 from django.views.decorators.cache import cache_control
 from django.views.decorators.http import require_safe
 
-from dmsweb.manual.contents import MOVED, attachments, chapter_of, chapters, sources
-from dmsweb.manual.pages import page_of
-from dmsweb.manual.search import search
+from dmsweb.manual.contents import MOVED, find_chapter, load_chapters, map_attachments, map_page_sources
+from dmsweb.manual.pages import load_manual_page
+from dmsweb.manual.search import search_manual
 
 HITS_SHOWN = 30
 QUERY_MAX = 200
@@ -23,8 +23,10 @@ QUERY_MAX = 200
 def contents(request: HttpRequest) -> HttpResponse:
     """Show the table of contents, or what the search has found."""
     query = request.GET.get("words", "").strip()[:QUERY_MAX]
-    hits = search((page_of(entry.name) for chapter in chapters() for entry in chapter.entries), query)
-    context = {"chapters": chapters(), "words": query, "hits": hits[:HITS_SHOWN], "total": len(hits)}
+    hits = search_manual(
+        (load_manual_page(entry.name) for chapter in load_chapters() for entry in chapter.entries), query
+    )
+    context = {"chapters": load_chapters(), "words": query, "hits": hits[:HITS_SHOWN], "total": len(hits)}
     return render(request, "manual/contents.html", context)
 
 
@@ -34,9 +36,11 @@ def page(request: HttpRequest, name: str) -> HttpResponse:
     """Show one page, beside its sections and the other pages of its chapter."""
     if name in MOVED:
         return redirect("help-page", MOVED[name], permanent=True)
-    if name not in sources():
+    if name not in map_page_sources():
         raise Http404("the manual has no such page")
-    return render(request, "manual/page.html", {"page": page_of(name), "chapter": chapter_of(name)})
+    return render(
+        request, "manual/page.html", {"page": load_manual_page(name), "chapter": find_chapter(name)}
+    )
 
 
 @require_safe
@@ -44,6 +48,6 @@ def page(request: HttpRequest, name: str) -> HttpResponse:
 @cache_control(private=True, max_age=3600)
 def attachment(request: HttpRequest, name: str) -> HttpResponse:
     """Answer with a picture or a document of the manual."""
-    if name not in attachments():
+    if name not in map_attachments():
         raise Http404("the manual has no such file")
-    return HttpResponse(attachments()[name].read_bytes(), content_type=mimetypes.guess_type(name)[0])
+    return HttpResponse(map_attachments()[name].read_bytes(), content_type=mimetypes.guess_type(name)[0])

@@ -28,12 +28,12 @@ REVOKE = "/dms/cap/revoke"
 SHOWN = 10
 
 
-def overview(request: HttpRequest) -> dict[str, Any]:
+def build_admin_index_context(request: HttpRequest) -> dict[str, Any]:
     """Return the machines and the unfinished deployments for the first page."""
     identity = get_caller_identity(request)
     unfinished = visible_to(identity).filter(status__in=states.UNFINISHED).order_by("-created_at")
     return {
-        "nodes": _node_rows(identity),
+        "nodes": _build_node_rows(identity),
         "rows": build_deployment_rows(list(select_list_columns(unfinished)[:SHOWN])),
         "total": unfinished.count(),
     }
@@ -63,7 +63,7 @@ admin.site.unregister(Token)
 admin.site.register(Token, GrantingTokenAdmin)
 
 
-def _node_rows(identity: Identity) -> list[dict[str, object]]:
+def _build_node_rows(identity: Identity) -> list[dict[str, object]]:
     """Return the site's nodes, each with its state, its hardware, and whether it is the host node."""
     now = timezone.now()
     nodes = list(nodes_visible_to(identity).select_related("onboarding", "identity").order_by("name"))

@@ -22,7 +22,7 @@ from capabilities.selectors import list_visible_audit_entries
 from capabilities.services import is_root
 from deployments.access.exec.services import ENDED, EXEC
 from deployments.models import Deployment
-from dmsweb.pages.sentences import Find, Span, sentence, session_sentence
+from dmsweb.pages.sentences import Span, SpanResolver, build_audit_sentence, build_session_sentence
 from node.models import Node, Peer
 from node.pages.storage_lists import SEARCH_MAX
 
@@ -43,11 +43,11 @@ def audit(request: HttpRequest) -> HttpResponse:
     rows = list_visible_audit_entries(identity, root).defer("token_chain")
     search, outcome = request.GET.get("q", "").strip()[:SEARCH_MAX], request.GET.get("outcome", "")
     if search:
-        known = Identity.objects.filter(name__icontains=search).values_list("did", flat=True)
+        matching_dids = Identity.objects.filter(name__icontains=search).values_list("did", flat=True)
         rows = rows.filter(
             Q(path__icontains=search)
             | Q(actor__icontains=search)
-            | Q(actor__in=known)
+            | Q(actor__in=matching_dids)
             | build_mention_filter(search)
         )
     if outcome in AuditEntry.Outcome.values:
@@ -57,101 +57,106 @@ def audit(request: HttpRequest) -> HttpResponse:
     context = {
         "page": page,
         "entries": [
-            (entry, said, [changed(one) for one in entry.changes])
-            for entry, said in zip(page.object_list, told(page.object_list), strict=True)
+            (entry, spans, [describe_row_change(change) for change in entry.changes])
+            for entry, spans in zip(page.object_list, describe_audit_entries(page.object_list), strict=True)
         ],
         "names": load_names_by_did(dids),
         "search": search,
         "outcome": outcome,
         "outcomes": AuditEntry.Outcome.values,
         "seal": AuditSeal.objects.defer("leaves").first() if root else None,
-        "verdict": _verified(root, request),
+        "verdict": _verify_if_requested(root, request),
         "seals_verified": SEALS_VERIFIED,
     }
     return render(request, "pages/audit.html", context)
 
 
-def told(entries: Iterable[AuditEntry], address: Address = reverse) -> list[list[Span]]:
+def describe_audit_entries(entries: Iterable[AuditEntry], address: Address = reverse) -> list[list[Span]]:
     """Return what each entry says that its caller did, with links to the things that still exist.
 
     `address` returns the address of a page.
     """
     wanted: set[tuple[str, str]] = set()
 
-    def note(kind: str, value: str) -> Span:
+    def collect(kind: str, value: str) -> Span:
         wanted.add((kind, value))
         return Span(value)
 
     # Collect all names first, so that one query for each kind of thing is enough.
-    listed = [(entry, _request(entry)) for entry in entries]
-    for entry, request in listed:
-        _sentence(entry, request, note)
-    found = _names_then(entry for entry, _ in listed) | _pages(wanted, address)
+    entry_requests = [(entry, _normalize_request(entry)) for entry in entries]
+    for entry, request in entry_requests:
+        _describe_entry(entry, request, collect)
+    spans = _collect_recorded_names(entry for entry, _ in entry_requests) | _resolve_links(wanted, address)
     return [
-        _sentence(entry, request, lambda kind, value: found.get((kind, value), Span(value)))
-        for entry, request in listed
+        _describe_entry(entry, request, lambda kind, value: spans.get((kind, value), Span(value)))
+        for entry, request in entry_requests
     ]
 
 
-def _sentence(entry: AuditEntry, request: dict[str, Any], find: Find) -> list[Span]:
+def _describe_entry(entry: AuditEntry, request: dict[str, Any], find: SpanResolver) -> list[Span]:
     if entry.path == EXEC and entry.reason.startswith(ENDED):
-        return session_sentence(request, find)
-    return sentence(entry.path, request, entry.outcome, find)
+        return build_session_sentence(request, find)
+    return build_audit_sentence(entry.path, request, entry.outcome, find)
 
 
-def _request(entry: AuditEntry) -> dict[str, Any]:
+def _normalize_request(entry: AuditEntry) -> dict[str, Any]:
     """Return the request of an entry, with the id of the deployment that it changed in place of the name."""
-    request, changed_rows = {**entry.request}, _deployments(entry)
+    request, changed_rows = {**entry.request}, _list_deployment_changes(entry)
     if len(changed_rows) == 1:
         names = ("Name",) if changed_rows[0].get("before") is None else ("ID", "EnsembleID")
         request |= {name: changed_rows[0]["key"] for name in names if name == "Name" or name in request}
     return request
 
 
-def _names_then(entries: Iterable[AuditEntry]) -> dict[tuple[str, str], Span]:
+def _collect_recorded_names(entries: Iterable[AuditEntry]) -> dict[tuple[str, str], Span]:
     """Return the recorded names of deployments, which may be deleted now."""
-    rows = [row for entry in entries for row in _deployments(entry) if "called" in row]
+    rows = [row for entry in entries for row in _list_deployment_changes(entry) if "called" in row]
     # The name of such a row ends with the first letters of its id.
     return {("deployment", row["key"]): Span(row["called"].rpartition(" ")[0]) for row in rows}
 
 
-def _deployments(entry: AuditEntry) -> list[dict[str, Any]]:
+def _list_deployment_changes(entry: AuditEntry) -> list[dict[str, Any]]:
     return [row for row in entry.changes if row.get("object") == "deployment"]
 
 
-def _pages(wanted: Set[tuple[str, str]], address: Address) -> dict[tuple[str, str], Span]:
+def _resolve_links(wanted: Set[tuple[str, str]], address: Address) -> dict[tuple[str, str], Span]:
     """Return the name and address of each thing, by its kind and the text that named it."""
-    of: dict[str, set[str]] = defaultdict(set)
+    values_by_kind: dict[str, set[str]] = defaultdict(set)
     for kind, value in wanted:
-        of[kind].add(value)
-    found = {(kind, value): Span(value, address(LISTS[kind])) for kind, value in wanted if kind in LISTS}
-    if of["deployment"]:
-        for pk, name in Deployment.objects.filter(pk__in=of["deployment"]).values_list("pk", "name"):
-            found["deployment", pk] = Span(name, address("deployment", args=[pk]))
-    if of["node"]:
+        values_by_kind[kind].add(value)
+    links = {(kind, value): Span(value, address(LISTS[kind])) for kind, value in wanted if kind in LISTS}
+    if values_by_kind["deployment"]:
+        for pk, name in Deployment.objects.filter(pk__in=values_by_kind["deployment"]).values_list(
+            "pk", "name"
+        ):
+            links["deployment", pk] = Span(name, address("deployment", args=[pk]))
+    if values_by_kind["node"]:
         for node in Node.objects.select_related("identity"):
             part = Span(node.name, address("node", args=[node.pk]))
-            found |= {
-                ("node", one): part for one in (str(node.pk), node.name, node.identity.did, node.peer_id)
+            links |= {
+                ("node", alias): part for alias in (str(node.pk), node.name, node.identity.did, node.peer_id)
             }
-    dids = {value for kind in ("site", "person") for value in of[kind] if value.startswith("did:")}
+    dids = {
+        value for kind in ("site", "person") for value in values_by_kind[kind] if value.startswith("did:")
+    }
     if dids:
         peers = dict(Peer.objects.filter(did__in=dids).values_list("did", "pk"))
         for did, name in ({did: did[-12:] for did in dids} | load_names_by_did(dids)).items():
             url = address("peer", args=[peers[did]]) if did in peers else ""
-            found |= {(kind, did): Span(name, url) for kind in ("site", "person")}
-    return found
+            links |= {(kind, did): Span(name, url) for kind in ("site", "person")}
+    return links
 
 
-def changed(row: dict[str, Any]) -> dict[str, Any]:
+def describe_row_change(row: dict[str, Any]) -> dict[str, Any]:
     """Return one changed row for the page: what happened to it, and each field before and after."""
     before, after = row.get("before"), row.get("after")
     if "left_out" in row:
         return {"what": f"and {row['left_out']} more", "fields": []}
     word = "created" if before is None else "deleted" if after is None else "changed"
-    named = row.get("named") or {}
+    recorded_names = row.get("named") or {}
     sides = [
-        _in_words(state, named.get(side) or {}) for side, state in (("before", before), ("after", after))
+        _replace_ids_with_names(state, recorded_names.get(side) or {})
+        for side, state in (("before", before), ("after", after))
     ]
     names = sorted({*sides[0], *sides[1]})
     # Entries of earlier releases have neither `kind` nor `called`.
@@ -162,14 +167,14 @@ def changed(row: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _in_words(state: dict[str, Any] | None, named: dict[str, str]) -> dict[str, Any]:
+def _replace_ids_with_names(state: dict[str, Any] | None, recorded_names: dict[str, str]) -> dict[str, Any]:
     """Return a state with the recorded names of the objects to which its fields refer."""
-    words = {}
+    readable = {}
     for name, value in (state or {}).items():
         short = name.removesuffix("_id")
-        words[short if short in named else name] = named.get(short, value)
-    return words
+        readable[short if short in recorded_names else name] = recorded_names.get(short, value)
+    return readable
 
 
-def _verified(root: bool, request: HttpRequest) -> AuditVerification | None:
+def _verify_if_requested(root: bool, request: HttpRequest) -> AuditVerification | None:
     return verify_audit_log(SEALS_VERIFIED) if root and request.GET.get("verify") else None

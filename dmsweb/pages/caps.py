@@ -26,7 +26,7 @@ from capabilities.selectors import CONTEXT, list_visible_tokens, select_token_by
 from capabilities.services import is_root
 from capabilities.token import selectors as forest
 from capabilities.token.rules.tokens import TokenList
-from dmsweb.pages.rules import marks
+from dmsweb.pages.rules import list_lifetime_marks
 from node.actors import invocation
 from node.actors.registry import REGISTRY
 from node.models import Invitation
@@ -55,7 +55,7 @@ FIELDS = {
 @login_required
 def capabilities(request: HttpRequest) -> HttpResponse:
     """Show the granted tokens as trees, the anchors of a context, and the answer of the form that checks a right."""
-    return _page(request)
+    return _render_page(request)
 
 
 @require_POST
@@ -66,44 +66,44 @@ def capabilities_do(request: HttpRequest) -> HttpResponse:
     try:
         if path not in ACTIONS:
             raise Refusal("invalid_request", f"this page cannot invoke {path[:80]!r}")
-        answer = invoke_as_user(request, path, ACTIONS[path](form))
+        response = invoke_as_user(request, path, ACTIONS[path](form))
     except Refusal as refusal:
         if path in (GRANT, DELEGATE, INSPECT):
-            return _page(request, refusal=refusal, refused=path, form=form)
+            return _render_page(request, refusal=refusal, refused=path, form=form)
         messages.error(request, refusal.detail_with_hint)
         return redirect("capabilities")
     if path == INSPECT:
-        return _page(request, inspected=answer["Tokens"], form=form)
+        return _render_page(request, inspected=response["Tokens"], form=form)
     if path in (GRANT, DELEGATE):
         # This answer shows the token, because the holder may have to take it to another site.
-        return _page(
+        return _render_page(
             request,
-            made=json.dumps(answer["Token"], separators=(",", ":")),
+            made=json.dumps(response["Token"], separators=(",", ":")),
             made_for=form.get("subject", "")[:160],
             made_of=form.get("anchor", ""),
         )
     if path == RENEW:
-        (fresh,) = TokenList.from_document(answer["Token"]).tokens
+        (fresh,) = TokenList.from_document(response["Token"]).tokens
         row = select_token_by_key(fresh.key).exclude(context="").select_related("owner").first()
         if row is not None:
-            made = json.dumps(answer["Token"], separators=(",", ":"))
-            return _page(request, made=made, made_for=row.owner.name, for_other_sites=True)
-    flash_success(request, "Done. The change is in effect.", answer)
+            token_json = json.dumps(response["Token"], separators=(",", ":"))
+            return _render_page(request, made=token_json, made_for=row.owner.name, for_other_sites=True)
+    flash_success(request, "Done. The change is in effect.", response)
     return redirect("capabilities")
 
 
-def _page(request: HttpRequest, **shown: Any) -> HttpResponse:
+def _render_page(request: HttpRequest, **extra_context: Any) -> HttpResponse:
     identity, now = get_caller_identity(request), timezone.now()
     root = is_root(identity)
-    form, refusal = shown.get("form", {}), shown.get("refusal")
+    form, refusal = extra_context.get("form", {}), extra_context.get("refusal")
     held = find_delegable_anchor(form.get("anchor") or request.GET.get("hand", ""), now) if root else None
     visible = list_visible_tokens(identity, root)
-    past, words = bool(request.GET.get("past")), request.GET.get("q", "").strip()[:SEARCH_MAX]
-    page = Paginator(forest.list_top_level_tokens(visible, now, search=words, past=past), ROWS).get_page(
+    past, query = bool(request.GET.get("past")), request.GET.get("q", "").strip()[:SEARCH_MAX]
+    page = Paginator(forest.list_top_level_tokens(visible, now, search=query, past=past), ROWS).get_page(
         request.GET.get("page")
     )
     trees = forest.build_token_trees(list(page.object_list), visible, now, past=past)
-    lists = _anchors(request, identity, root, now)
+    lists = _build_anchor_context(request, identity, root, now)
     dids = forest.collect_tree_dids(trees) | {
         did for rows in lists["anchors"].values() for row in rows for did in row.dids
     }
@@ -111,9 +111,9 @@ def _page(request: HttpRequest, **shown: Any) -> HttpResponse:
         "page": page,
         "trees": trees,
         "past": past,
-        "words": words,
+        "words": query,
         "root": root,
-        "marks": marks(),
+        "marks": list_lifetime_marks(),
         "do": request.path if is_admin_request(request) else reverse("capabilities-do"),
         "gives": GRANT
         if root and not held
@@ -122,25 +122,25 @@ def _page(request: HttpRequest, **shown: Any) -> HttpResponse:
         else "",
         "held": held,
         "depths": DEPTHS,
-        "faults": _faults(refusal) if refusal else {},
+        "faults": _map_field_errors(refusal) if refusal else {},
         "people": Identity.objects.exclude(kind=Identity.Kind.NODE).order_by("name")[:PEOPLE_SHOWN]
         if root
         else [identity],
         "paths": sorted(entry.path for entry in REGISTRY),
         "asked": {name: request.GET.get(name, "") for name in ("who", "can", "on")},
-        "answer": _answer(request, identity),
+        "answer": _check_requested_capability(request, identity),
         **lists,
-        **shown,
+        **extra_context,
     }
     for chain in (
         (context["answer"] or {}).get("Chain", ()),
-        *(one["Links"] for one in shown.get("inspected", ())),
+        *(token["Links"] for token in extra_context.get("inspected", ())),
     ):
         dids |= {link[end] for link in chain for end in ("issuer", "subject")}
     if held:
         dids |= held.dids
-    dids.add(_did(context["asked"]["who"]))
-    dids.add(_did(context["asked"]["on"]))
+    dids.add(_resolve_did(context["asked"]["who"]))
+    dids.add(_resolve_did(context["asked"]["on"]))
     if lists["context_name"]:
         dids.add(lists["context_did"])
     people = Identity.objects.filter(did__in=dids).exclude(name="").values_list("did", "name")
@@ -149,7 +149,9 @@ def _page(request: HttpRequest, **shown: Any) -> HttpResponse:
     return render(request, "capabilities/page.html", context)
 
 
-def _anchors(request: HttpRequest, identity: Identity, root: bool, now: datetime) -> dict[str, Any]:
+def _build_anchor_context(
+    request: HttpRequest, identity: Identity, root: bool, now: datetime
+) -> dict[str, Any]:
     if not invocation.can_invoke(identity, LIST):
         return {"anchors": dict[str, list[AnchorRow]](), "contexts": [], "context_name": ""}
     names = list_context_names() if root else [CONTEXT]
@@ -166,59 +168,59 @@ def _anchors(request: HttpRequest, identity: Identity, root: bool, now: datetime
     }
 
 
-def _answer(request: HttpRequest, identity: Identity) -> dict[str, Any] | None:
+def _check_requested_capability(request: HttpRequest, identity: Identity) -> dict[str, Any] | None:
     """Return whether `who` may do `can`, both from the page's address."""
     who, can = request.GET.get("who", "").strip(), request.GET.get("can", "").strip()
     if not who or not can:
         return None
-    asked = {
-        "Who": identity.did if who == identity.name else _did(who),
+    payload = {
+        "Who": identity.did if who == identity.name else _resolve_did(who),
         "Can": can,
-        "On": _did(request.GET.get("on", "").strip()),
+        "On": _resolve_did(request.GET.get("on", "").strip()),
     }
     try:
-        return invoke_as_user(request, CHECK, asked)
+        return invoke_as_user(request, CHECK, payload)
     except Refusal as refusal:
         return {"Refused": refusal}
 
 
-def _did(text: str) -> str:
+def _resolve_did(text: str) -> str:
     """Return the text if it is a DID; otherwise the DID of the only identity with this name."""
     if not text or text.startswith("did:"):
         return text
-    found = list(Identity.objects.filter(name=text).values_list("did", flat=True)[:2])
-    return found[0] if len(found) == 1 else text
+    dids = list(Identity.objects.filter(name=text).values_list("did", flat=True)[:2])
+    return dids[0] if len(dids) == 1 else text
 
 
-def _granted(form: QueryDict) -> dict[str, Any]:
+def _build_grant_request(form: QueryDict) -> dict[str, Any]:
     return {
-        "Subject": _did(form.get("subject", "").strip()),
+        "Subject": _resolve_did(form.get("subject", "").strip()),
         "Capabilities": form.get("capabilities", "").split(),
         "Topics": form.get("topics", "").split(),
-        "Depth": _number(form, "depth", 0),
-        "LifetimeSeconds": _number(form, "days", 365) * DAY_S,
+        "Depth": _parse_number(form, "depth", 0),
+        "LifetimeSeconds": _parse_number(form, "days", 365) * DAY_S,
     }
 
 
-def _delegated(form: QueryDict) -> dict[str, Any]:
-    given = _granted(form) | {"Anchor": form.get("anchor", "")}
+def _build_delegate_request(form: QueryDict) -> dict[str, Any]:
+    payload = _build_grant_request(form) | {"Anchor": form.get("anchor", "")}
     if not form.get("days", "").strip():
-        del given["LifetimeSeconds"]  # the token then ends with the one on which it rests
-    return given
+        del payload["LifetimeSeconds"]  # the token then ends with the one on which it rests
+    return payload
 
 
-def _faults(refusal: Refusal) -> dict[str, Reason]:
+def _map_field_errors(refusal: Refusal) -> dict[str, Reason]:
     """Return the first reason of a refusal for each field of the form."""
-    found: dict[str, Reason] = {}
+    errors: dict[str, Reason] = {}
     for reason in refusal.reasons:
-        member = reason.path.partition(".")[0]
-        name = FIELDS.get(member, member)
+        field = reason.path.partition(".")[0]
+        name = FIELDS.get(field, field)
         if name in FIELDS.values():
-            found.setdefault(name, reason)
-    return found
+            errors.setdefault(name, reason)
+    return errors
 
 
-def _number(form: QueryDict, name: str, default: int) -> float:
+def _parse_number(form: QueryDict, name: str, default: int) -> float:
     text = form.get(name, "").strip() or str(default)
     try:
         return int(text) if name == "depth" else float(text)
@@ -227,13 +229,13 @@ def _number(form: QueryDict, name: str, default: int) -> float:
         raise Refusal("invalid_request", detail, reasons=(Reason("number", detail, name),)) from None
 
 
-def _tokens(form: QueryDict) -> dict[str, Any]:
+def _build_token_request(form: QueryDict) -> dict[str, Any]:
     try:
         document = json.loads(form.get("token", ""))
-    except ValueError as fault:
+    except ValueError as error:
         raise Refusal(
             "invalid_request",
-            f"this is not a token: {fault}",
+            f"this is not a token: {error}",
             hint='a token is JSON, as grant, delegate and inspect print it: {"tok": [...]}',
         ) from None
     if not isinstance(document, dict):
@@ -241,21 +243,21 @@ def _tokens(form: QueryDict) -> dict[str, Any]:
     return {"Token": document}
 
 
-def _named(form: QueryDict) -> dict[str, Any]:
+def _build_id_request(form: QueryDict) -> dict[str, Any]:
     number = form.get("id", "")
     return {"ID": int(number) if number.isdecimal() else 0}
 
 
 # The behaviors that forms of this page may invoke, each with a function that makes the request from the fields.
 ACTIONS: dict[str, Callable[[QueryDict], dict[str, Any]]] = {
-    GRANT: _granted,
-    DELEGATE: _delegated,
-    INSPECT: _tokens,
-    "/dms/cap/revoke": _named,
-    "/dms/cap/waive": _named,
-    RENEW: _named,
-    "/dms/cap/require/anchor": _tokens,
-    "/dms/cap/provide/anchor": _tokens,
-    "/dms/cap/revoke/anchor": _tokens,
+    GRANT: _build_grant_request,
+    DELEGATE: _build_delegate_request,
+    INSPECT: _build_token_request,
+    "/dms/cap/revoke": _build_id_request,
+    "/dms/cap/waive": _build_id_request,
+    RENEW: _build_id_request,
+    "/dms/cap/require/anchor": _build_token_request,
+    "/dms/cap/provide/anchor": _build_token_request,
+    "/dms/cap/revoke/anchor": _build_token_request,
     "/dms/cap/remove": lambda form: {"Kind": form.get("kind", ""), "Key": form.get("key", "")},
 }

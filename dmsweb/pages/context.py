@@ -12,7 +12,7 @@ from django.utils.functional import SimpleLazyObject
 
 from capabilities.caller import get_caller_identity
 from capabilities.config.numbers import NUMBERS
-from dmsweb.pages.navigation import navigation
+from dmsweb.pages.navigation import build_navigation
 from node.hosts.rules.lease import get_own_leader_term
 from node.hosts.selectors import get_leader_node
 from node.models import Node
@@ -24,34 +24,34 @@ from node.workers.selectors import WITHOUT_WORKER, compute_node_state, measure_p
 
 def site(request: HttpRequest) -> dict[str, Any]:
     """Return the values of the layout. The partial answer to a live page has no frame."""
-    identity = _identity(request)
+    identity = _find_identity(request)
     if request.headers.get("X-Live"):
         # A part that follows the node must name it again, or it would stop following after its first change.
         return {
             "layout": "bare.html",
             "identity": identity,
-            "bar_node": SimpleLazyObject(lambda: host_of(request)),
+            "bar_node": SimpleLazyObject(lambda: find_request_host_node(request)),
         }
     if identity is None:
         # A request that reached no page, such as one with a wrong host, costs no query and learns no name.
         return {"layout": "base.html", "site_name": get_own_site_name() if request.resolver_match else ""}
-    shown = bar(request)
+    bar_context = build_status_bar_context(request)
     staff = bool(getattr(request.user, "is_staff", False))
-    return shown | {
+    return bar_context | {
         "layout": "base.html",
         "identity": identity,
-        "site_name": shown["bar_node"].name if shown["bar_node"] else "dmsweb",
-        "navigation": navigation(identity, request.path, staff=staff),
+        "site_name": bar_context["bar_node"].name if bar_context["bar_node"] else "dmsweb",
+        "navigation": build_navigation(identity, request.path, staff=staff),
     }
 
 
-def bar(request: HttpRequest) -> dict[str, Any]:
+def build_status_bar_context(request: HttpRequest) -> dict[str, Any]:
     """Return the node and its state for the sidebar, and the number on the bell."""
-    machine = machine_of(request)
+    machine = find_serving_node(request)
     state = compute_node_state(machine)
     unread = list_unread_notices(get_caller_identity(request)).count()
     return {
-        "bar_node": host_of(request),
+        "bar_node": find_request_host_node(request),
         "bar_machine": machine,
         "bar_state": state,
         "no_worker": state in WITHOUT_WORKER,
@@ -62,12 +62,12 @@ def bar(request: HttpRequest) -> dict[str, Any]:
     }
 
 
-def machine_of(request: HttpRequest) -> Node | None:
+def find_serving_node(request: HttpRequest) -> Node | None:
     """Return the node of the machine that answers: the leader, or else the host node."""
-    return get_leader_node() if get_own_leader_term() else host_of(request)
+    return get_leader_node() if get_own_leader_term() else find_request_host_node(request)
 
 
-def host_of(request: HttpRequest) -> Node | None:
+def find_request_host_node(request: HttpRequest) -> Node | None:
     """Return the site's host node. A page and its frame share one query for it."""
     if not hasattr(request, "host_node"):
         nodes = Node.objects.select_related("onboarding", "identity").order_by("created_at", "pk")
@@ -76,7 +76,7 @@ def host_of(request: HttpRequest) -> Node | None:
     return node
 
 
-def _identity(request: HttpRequest) -> Any:
+def _find_identity(request: HttpRequest) -> Any:
     user = getattr(request, "user", None)
     if user is None or not user.is_authenticated:
         return None

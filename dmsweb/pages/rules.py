@@ -19,17 +19,17 @@ MARKS: Final = (
 )
 
 
-def place(left_s: float) -> float:
+def compute_lifetime_position(left_s: float) -> float:
     """Return the position of `left_s` seconds on the bar, 0 to `WIDTH`. Longer times are at the end of the bar."""
     at = math.log1p(max(0.0, left_s) / HOUR_S) / math.log1p(LONGEST_S / HOUR_S)
     return round(min(1.0, at) * WIDTH, 1)
 
 
-def left(expires_at: datetime, now: datetime) -> float:
+def compute_lifetime_bar_length(expires_at: datetime, now: datetime) -> float:
     """Return the length of the bar for something that ends at `expires_at`."""
-    return place((expires_at - now).total_seconds())
+    return compute_lifetime_position((expires_at - now).total_seconds())
 
 
-def marks() -> list[tuple[str, float]]:
+def list_lifetime_marks() -> list[tuple[str, float]]:
     """Return the name and position of each mark of the bar."""
-    return [(name, place(seconds)) for name, seconds in MARKS]
+    return [(name, compute_lifetime_position(seconds)) for name, seconds in MARKS]

@@ -22,7 +22,7 @@ from deployments.selectors import list_deployments
 from deployments.storage.secret.selectors import secrets_visible_to
 from deployments.storage.volume.selectors import volumes_visible_to
 from dmsweb.accounts.models import User
-from dmsweb.pages.navigation import DEPLOYMENTS, navigation
+from dmsweb.pages.navigation import DEPLOYMENTS, build_navigation
 from node.actors.invocation import can_invoke
 from node.pages.storage_lists import SEARCH_MAX
 from node.selectors import nodes_visible_to, peers_visible_to
@@ -32,7 +32,7 @@ Row = TypeVar("Row", bound=Model)
 
 
 @dataclass(frozen=True, slots=True)
-class Hit:
+class SearchHit:
     """One thing that was found. `note` tells it from others with its name."""
 
     name: str
@@ -42,16 +42,16 @@ class Hit:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class SearchGroup:
     """The hits of one kind, at most one more than are shown, and the page that lists all of them."""
 
     title: str
     icon: str
-    hits: list[Hit]
+    hits: list[SearchHit]
     listed_at: str = ""
 
     @property
-    def shown(self) -> list[Hit]:
+    def shown(self) -> list[SearchHit]:
         """The best hits."""
         return self.hits[:SHOWN]
 
@@ -67,71 +67,90 @@ def search(request: HttpRequest) -> HttpResponse:
     """Show what has the words of `q` in its name. The field at the top of each page fetches this, too."""
     identity = get_caller_identity(request)
     # PostgreSQL refuses a text with a null character.
-    words = request.GET.get("q", "").replace("\x00", "").strip()[:SEARCH_MAX]
-    found = []
-    if words:
-        pages = navigation(identity, "", staff=bool(getattr(request.user, "is_staff", False))).pages
-        named = [Hit(page.title, page.url) for page in pages if words.lower() in page.title.lower()]
-        found = [one for one in (*_things(identity, words), Found("Pages", "arrow-right", named)) if one.hits]
-    return render(request, "pages/search.html", {"words": words, "found": found})
+    query = request.GET.get("q", "").replace("\x00", "").strip()[:SEARCH_MAX]
+    groups = []
+    if query:
+        pages = build_navigation(identity, "", staff=bool(getattr(request.user, "is_staff", False))).pages
+        page_hits = [SearchHit(page.title, page.url) for page in pages if query.lower() in page.title.lower()]
+        groups = [
+            group
+            for group in (*_search_each_kind(identity, query), SearchGroup("Pages", "arrow-right", page_hits))
+            if group.hits
+        ]
+    return render(request, "pages/search.html", {"words": query, "found": groups})
 
 
-def _things(identity: Identity, words: str) -> Iterator[Found]:
+def _search_each_kind(identity: Identity, query: str) -> Iterator[SearchGroup]:
     """Yield the hits of each kind whose list `identity` may open."""
-    asked = f"?{urlencode({'q': words})}"
+    query_string = f"?{urlencode({'q': query})}"
 
-    def whose(owner: Identity) -> str:
+    def format_owner(owner: Identity) -> str:
         return "" if owner.pk == identity.pk else str(owner)
 
     if can_invoke(identity, DEPLOYMENTS):
         rows = list_deployments(identity).select_related("owner").order_by("-created_at")
         hits = [
-            Hit(one.name, reverse("deployment", args=[one.pk]), whose(one.owner), one.shown)
-            for one in _best(rows, words)
-        ]
-        yield Found("Deployments", "stack-2", hits, reverse("deployments") + asked)
-        hits = [
-            Hit(one.name, reverse("array", args=[one.pk]), whose(one.owner), one.state)
-            for one in _best(arrays_visible_to(identity).select_related("owner"), words)
-        ]
-        yield Found("Arrays", "layout-grid", hits, reverse("deployments") + asked)
-        hits = [
-            Hit(
-                one.name,
-                reverse("schedule", args=[one.pk]),
-                whose(one.owner),
-                "paused" if one.paused else "scheduled",
+            SearchHit(
+                deployment.name,
+                reverse("deployment", args=[deployment.pk]),
+                format_owner(deployment.owner),
+                deployment.shown,
             )
-            for one in _best(list_schedules(identity).filter(service=None), words)
+            for deployment in _list_best_matches(rows, query)
         ]
-        yield Found("Schedules", "calendar-time", hits, reverse("schedules"))
+        yield SearchGroup("Deployments", "stack-2", hits, reverse("deployments") + query_string)
+        hits = [
+            SearchHit(array.name, reverse("array", args=[array.pk]), format_owner(array.owner), array.state)
+            for array in _list_best_matches(arrays_visible_to(identity).select_related("owner"), query)
+        ]
+        yield SearchGroup("Arrays", "layout-grid", hits, reverse("deployments") + query_string)
+        hits = [
+            SearchHit(
+                schedule.name,
+                reverse("schedule", args=[schedule.pk]),
+                format_owner(schedule.owner),
+                "paused" if schedule.paused else "scheduled",
+            )
+            for schedule in _list_best_matches(list_schedules(identity).filter(service=None), query)
+        ]
+        yield SearchGroup("Schedules", "calendar-time", hits, reverse("schedules"))
     if can_invoke(identity, "/dms/node/volume/list"):
         hits = [
-            Hit(one.name, reverse("volume", args=[one.pk]), f"on {one.node.name}")
-            for one in _best(volumes_visible_to(identity), words)
+            SearchHit(volume.name, reverse("volume", args=[volume.pk]), f"on {volume.node.name}")
+            for volume in _list_best_matches(volumes_visible_to(identity), query)
         ]
-        yield Found("Volumes", "database", hits, reverse("volumes") + asked)
+        yield SearchGroup("Volumes", "database", hits, reverse("volumes") + query_string)
     if can_invoke(identity, "/dms/node/deployment/secret/list"):
-        listed = reverse("secrets")
+        list_url = reverse("secrets")
         hits = [
-            Hit(one.name, f"{listed}#secret-{one.pk}") for one in _best(secrets_visible_to(identity), words)
+            SearchHit(secret.name, f"{list_url}#secret-{secret.pk}")
+            for secret in _list_best_matches(secrets_visible_to(identity), query)
         ]
-        yield Found("Secrets", "key", hits, listed)
-    hits = [Hit(one.name, reverse("node", args=[one.pk])) for one in _best(nodes_visible_to(identity), words)]
-    yield Found("Machines", "server-2", hits, reverse("nodes"))
-    hits = [Hit(str(one), reverse("peer", args=[one.pk])) for one in _best(peers_visible_to(identity), words)]
-    yield Found("Other sites", "topology-star-3", hits, reverse("peers") + asked)
+        yield SearchGroup("Secrets", "key", hits, list_url)
+    hits = [
+        SearchHit(node.name, reverse("node", args=[node.pk]))
+        for node in _list_best_matches(nodes_visible_to(identity), query)
+    ]
+    yield SearchGroup("Machines", "server-2", hits, reverse("nodes"))
+    hits = [
+        SearchHit(str(peer), reverse("peer", args=[peer.pk]))
+        for peer in _list_best_matches(peers_visible_to(identity), query)
+    ]
+    yield SearchGroup("Other sites", "topology-star-3", hits, reverse("peers") + query_string)
     if can_invoke(identity, "/dms/user/list"):
-        listed = reverse("people")
-        hits = [Hit(one.username, listed) for one in _best(User.objects.all(), words, "username")]
-        yield Found("People", "user", hits, listed)
+        list_url = reverse("people")
+        hits = [
+            SearchHit(user.username, list_url)
+            for user in _list_best_matches(User.objects.all(), query, "username")
+        ]
+        yield SearchGroup("People", "user", hits, list_url)
 
 
-def _best(rows: QuerySet[Row], words: str, field: str = "name") -> list[Row]:
-    """Return the first rows with `words` in their name: the very name, then names that begin with it."""
+def _list_best_matches(rows: QuerySet[Row], query: str, field: str = "name") -> list[Row]:
+    """Return the first rows with `query` in their name: the very name, then names that begin with it."""
     rank = Case(
-        When(Q(**{f"{field}__iexact": words}), then=0),
-        When(Q(**{f"{field}__istartswith": words}), then=1),
+        When(Q(**{f"{field}__iexact": query}), then=0),
+        When(Q(**{f"{field}__istartswith": query}), then=1),
         default=2,
     )
-    return list(rows.filter(**{f"{field}__icontains": words}).order_by(rank, field, "-pk")[: SHOWN + 1])
+    return list(rows.filter(**{f"{field}__icontains": query}).order_by(rank, field, "-pk")[: SHOWN + 1])

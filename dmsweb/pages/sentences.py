@@ -51,7 +51,7 @@ SESSION: Final = (
     "worked in [the volume {Volume}|{AllocationName:service} of {EnsembleID:deployment}][: {Command}]"
 )
 _OPTION: Final = re.compile(r"\[([^\[\]|]*)(?:\|([^\[\]]*))?\]")
-_MEMBER: Final = re.compile(r"\{(\w+)(?::(\w+))?\}")
+_PLACEHOLDER: Final = re.compile(r"\{(\w+)(?::(\w+))?\}")
 
 
 class Span(NamedTuple):
@@ -62,59 +62,63 @@ class Span(NamedTuple):
 
 
 # Returns name and address of something of a kind, from the text in the request.
-Find = Callable[[str, str], Span]
+SpanResolver = Callable[[str, str], Span]
 
 
-def sentence(path: str, request: Mapping[str, Any], outcome: str, find: Find) -> list[Span]:
+def build_audit_sentence(
+    path: str, request: Mapping[str, Any], outcome: str, find: SpanResolver
+) -> list[Span]:
     """Return what somebody did, or tried to do, without their name."""
-    phrase, values = phrase_of(path), {**request, "path": path}
+    phrase, values = get_audit_phrase(path), {**request, "path": path}
     if path.startswith("/dms/ensemble/"):
         values["id"] = path.split("/")[3]
     while isinstance(phrase, ConditionalPhrase):
         phrase = phrase.yes if values.get(phrase.member, phrase.default) else phrase.no
-    chosen = _OPTION.sub(lambda found: _chosen(found, values), phrase)
+    chosen = _OPTION.sub(lambda match: _choose_alternative(match, values), phrase)
     verb, _, rest = chosen.partition(" ")
-    begin = past(verb) if outcome == "allowed" else f"tried to {verb}"
-    return [Span(f"{begin} "), *_parts(rest, values, find)]
+    begin = to_past_tense(verb) if outcome == "allowed" else f"tried to {verb}"
+    return [Span(f"{begin} "), *_iter_spans(rest, values, find)]
 
 
-def session_sentence(request: Mapping[str, Any], find: Find) -> list[Span]:
+def build_session_sentence(request: Mapping[str, Any], find: SpanResolver) -> list[Span]:
     """Return where somebody worked in a terminal or on files, from the entry about the end of that session."""
     deployment, _, allocation = str(request.get("Allocation", "")).partition("_")
     values = {**request, "EnsembleID": deployment, "AllocationName": allocation}
-    return list(_parts(_OPTION.sub(lambda found: _chosen(found, values), SESSION), values, find))
+    return list(
+        _iter_spans(_OPTION.sub(lambda match: _choose_alternative(match, values), SESSION), values, find)
+    )
 
 
-def phrase_of(path: str) -> Phrase:
+def get_audit_phrase(path: str) -> Phrase:
     """Return the phrase for the path of an entry."""
     declared = REGISTRY.get(path)
     return (declared and declared.audit) or PHRASES.get(path, OTHER)
 
 
-def past(verb: str) -> str:
+def to_past_tense(verb: str) -> str:
     """Return the past form of an English verb."""
     return PAST.get(verb) or (f"{verb}d" if verb.endswith("e") else f"{verb}ed")
 
 
-def _chosen(found: re.Match[str], values: Mapping[str, object]) -> str:
-    full = all(_text(values.get(member)) for member, _ in _MEMBER.findall(found[1]))
-    return found[1] if full else found[2] or ""
+def _choose_alternative(match: re.Match[str], values: Mapping[str, object]) -> str:
+    full = all(_format_value(values.get(field)) for field, _ in _PLACEHOLDER.findall(match[1]))
+    return match[1] if full else match[2] or ""
 
 
-def _parts(text: str, values: Mapping[str, object], find: Find) -> Iterator[Span]:
+def _iter_spans(text: str, values: Mapping[str, object], find: SpanResolver) -> Iterator[Span]:
     at = 0
-    for found in _MEMBER.finditer(text):
-        yield Span(text[at : found.start()])
-        value = _text(values.get(found[1])) or "(unnamed)"
-        if found[2] == "service":
+    for match in _PLACEHOLDER.finditer(text):
+        yield Span(text[at : match.start()])
+        value = _format_value(values.get(match[1])) or "(unnamed)"
+        if match[2] == "service":
             yield Span(value.partition(".")[2] or value)
         else:
-            yield find(found[2], value) if found[2] else Span(value)
-        at = found.end()
+            yield find(match[2], value) if match[2] else Span(value)
+        at = match.end()
     yield Span(text[at:])
 
 
-def _text(value: Any) -> str:
+def _format_value(value: Any) -> str:
     if isinstance(value, list):
         value = ", ".join(map(str, value))
     text = "" if value is None or isinstance(value, dict) else str(value)

@@ -28,7 +28,7 @@ from deployments.remote.lending.views import build_lending_banner
 from deployments.rules import states
 from deployments.selectors import list_deployments, list_latest_events
 from deployments.views import INFO, LIST, NEW
-from dmsweb.pages.context import bar, machine_of
+from dmsweb.pages.context import build_status_bar_context, find_serving_node
 from node.actors import invocation
 from node.machine.selectors import build_node_meters
 from node.selectors import node_events_visible_to
@@ -43,18 +43,20 @@ ONBOARD = "/dms/node/onboarding/onboard"
 def overview(request: HttpRequest) -> HttpResponse:
     """Show Home: what is free, the person's deployments, the site's machine and the latest events."""
     identity = get_caller_identity(request)
-    node = machine_of(request)
+    node = find_serving_node(request)
     may_list = invocation.can_invoke(identity, LIST)
-    mine = list_deployments(identity) if may_list else Deployment.objects.none()
+    visible = list_deployments(identity) if may_list else Deployment.objects.none()
     arrays = arrays_visible_to(identity) if may_list else Array.objects.none()
     newest = list_array_lines(
         arrays.order_by(Case(When(ended_at=None, then=0), default=1), "-created_at"), SHOWN
     )
     # The subquery reads two small indexes, where the plain condition would read all rows of the list.
-    going_on = mine.filter(pk__in=Deployment.objects.filter(EXPECTED_TO_RUN).order_by().values("pk"))
-    unfinished = list(select_list_columns(going_on).order_by("-created_at")[:SHOWN])
+    active = visible.filter(pk__in=Deployment.objects.filter(EXPECTED_TO_RUN).order_by().values("pk"))
+    unfinished = list(select_list_columns(active).order_by("-created_at")[:SHOWN])
     if len(unfinished) < SHOWN:
-        ended = select_list_columns(mine.filter(~PAUSED, status__in=states.TERMINAL)).order_by("-created_at")
+        ended = select_list_columns(visible.filter(~PAUSED, status__in=states.TERMINAL)).order_by(
+            "-created_at"
+        )
         unfinished += list(ended[: SHOWN - len(unfinished)])
     lines = list_latest_events(identity, SHOWN) if invocation.can_invoke(identity, INFO) else []
     # The same queries read the deployments of the table and those that only an event names.
@@ -72,10 +74,10 @@ def overview(request: HttpRequest) -> HttpResponse:
         "node_state": compute_node_state(node),
         "meters": meters,
         "totals": count_deployments_by_state(
-            going_on,
+            active,
             count_arrays_by_state(arrays.filter(ended_at=None)) if newest else {},
         ),
-        "rows": sorted(table, key=_rank, reverse=True)[:SHOWN],
+        "rows": sorted(table, key=_build_sort_key, reverse=True)[:SHOWN],
         "groups": {row.deployment.pk: row.groups for row in rows},
         "quota": build_quota_meters(identity),
         "events": recent[:SHOWN],
@@ -94,13 +96,13 @@ def home_free(request: HttpRequest) -> HttpResponse:
     """Return the sums of the pool. Home fetches them apart, because other sites may be slow to answer."""
     context = {
         "totals": load_visible_pool(request, PoolRequest()).totals,
-        "node": machine_of(request),
+        "node": find_serving_node(request),
         "live": True,
     }
     return render(request, "node/pool_totals.html", context)
 
 
-def _rank(line: DeploymentRow | ArrayLine) -> tuple[bool, datetime]:
+def _build_sort_key(line: DeploymentRow | ArrayLine) -> tuple[bool, datetime]:
     """Put what has not ended first, and among that the newest."""
     if isinstance(line, ArrayLine):
         return not line.array.ended, line.array.created_at
@@ -111,4 +113,4 @@ def _rank(line: DeploymentRow | ArrayLine) -> tuple[bool, datetime]:
 @login_required
 def bar_state(request: HttpRequest) -> HttpResponse:
     """Return the node's state in the bar, the bell and the warning of a missing worker, which live pages fetch."""
-    return render(request, "parts/bar_live.html", bar(request))
+    return render(request, "parts/bar_live.html", build_status_bar_context(request))

@@ -10,14 +10,14 @@ import asyncio
 from collections.abc import Iterable
 from typing import cast
 
-from dmsweb.proxy.rules.answers import Answer, NotHttp
 from dmsweb.proxy.rules.headers import Headers
+from dmsweb.proxy.rules.responses import InvalidResponseError, ResponseParser
 
 # A connection stops reading while more than this waits for the browser.
 FULL_BYTES = 1 << 20
 
 
-class Broken(ConnectionError):
+class ServiceConnectionError(ConnectionError):
     """The service ended the connection, or did not answer in HTTP."""
 
 
@@ -31,16 +31,16 @@ class ServiceConnection(asyncio.Protocol):
         self.sent = False
         self._writable = asyncio.Event()
         self._writable.set()
-        self._answer = Answer("GET")
-        self._fault: Exception | None = None
+        self._response = ResponseParser("GET")
+        self._error: Exception | None = None
         self._pieces: list[bytes] = []
         self._waiting = 0
-        self._news: asyncio.Future[None] | None = None
+        self._waiter: asyncio.Future[None] | None = None
 
     @property
     def reusable(self) -> bool:
         """Whether it can carry another request. Any byte that comes while it rests ends that."""
-        return self.sent and self._answer.reusable and not self.lost
+        return self.sent and self._response.reusable and not self.lost
 
     # Called by the transport.
 
@@ -48,17 +48,17 @@ class ServiceConnection(asyncio.Protocol):
         self.transport = cast("asyncio.Transport", transport)  # uvloop's has no base class in common
 
     def data_received(self, data: bytes) -> None:
-        if self._fault is not None or self._answer.over:
+        if self._error is not None or self._response.is_complete:
             self.close()
             return
         try:
-            self._answer.feed(data, self._pieces)
-        except NotHttp as fault:
-            self._fault = Broken(str(fault))
+            self._response.feed(data, self._pieces)
+        except InvalidResponseError as error:
+            self._error = ServiceConnectionError(str(error))
         self._waiting += len(data)
         if self._pieces and self._waiting > FULL_BYTES and self.transport is not None:
             self.transport.pause_reading()
-        self._tell()
+        self._notify()
 
     def eof_received(self) -> bool:
         return False
@@ -66,10 +66,14 @@ class ServiceConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost = True
         self._writable.set()
-        if exc is None and self._fault is None:
-            self._answer.closed()
-        self._fault = self._fault or exc or Broken("it closed the connection before the end of its answer")
-        self._tell()
+        if exc is None and self._error is None:
+            self._response.feed_eof()
+        self._error = (
+            self._error
+            or exc
+            or ServiceConnectionError("it closed the connection before the end of its answer")
+        )
+        self._notify()
 
     def pause_writing(self) -> None:
         self._writable.clear()
@@ -77,22 +81,22 @@ class ServiceConnection(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._writable.set()
 
-    def _tell(self) -> None:
-        if self._news is not None and not self._news.done():
-            self._news.set_result(None)
+    def _notify(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
 
-    async def _changed(self) -> None:
-        self._news = asyncio.get_running_loop().create_future()
+    async def _wait_for_change(self) -> None:
+        self._waiter = asyncio.get_running_loop().create_future()
         try:
-            await self._news
+            await self._waiter
         finally:
-            self._news = None
+            self._waiter = None
 
     # Called by the proxy.
 
     def send_head(self, method: str, target: bytes, headers: Iterable[tuple[bytes, bytes]]) -> None:
         """Begin a request."""
-        self.sent, self._answer, self._pieces, self._waiting = False, Answer(method), [], 0
+        self.sent, self._response, self._pieces, self._waiting = False, ResponseParser(method), [], 0
         lines = [method.encode() + b" " + target + b" HTTP/1.1"]
         lines += [name + b": " + value for name, value in headers]
         self._write(b"\r\n".join(lines) + b"\r\n\r\n")
@@ -104,25 +108,25 @@ class ServiceConnection(asyncio.Protocol):
 
     def _write(self, data: bytes) -> None:
         if self.lost or self.transport is None:
-            raise Broken("it closed the connection")
+            raise ServiceConnectionError("it closed the connection")
         self.transport.write(data)
 
-    async def head(self) -> tuple[int, Headers]:
+    async def read_head(self) -> tuple[int, Headers]:
         """Return the status and the headers of the answer."""
-        while not self._answer.status:
-            if self._fault is not None:
-                raise self._fault
-            await self._changed()
-        return self._answer.status, self._answer.headers
+        while not self._response.status:
+            if self._error is not None:
+                raise self._error
+            await self._wait_for_change()
+        return self._response.status, self._response.headers
 
-    async def piece(self) -> bytes | None:
+    async def read_body_piece(self) -> bytes | None:
         """Return the next part of the answer's body; None at its end."""
         while not self._pieces:
-            if self._answer.over:
+            if self._response.is_complete:
                 return None
-            if self._fault is not None:
-                raise self._fault
-            await self._changed()
+            if self._error is not None:
+                raise self._error
+            await self._wait_for_change()
         data = b"".join(self._pieces)
         self._pieces.clear()
         self._waiting = 0

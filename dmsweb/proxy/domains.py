@@ -12,7 +12,7 @@ from django.db import DatabaseError, close_old_connections
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.single_flight import SingleFlight
 from deployments.access.open.publishing import list_custom_domains
-from dmsweb.request_threads import in_request_thread
+from dmsweb.request_threads import run_in_request_thread
 from node.site.rules import PublicNames
 from node.site.selectors import load_public_names
 
@@ -20,7 +20,7 @@ logger = logging.getLogger(__name__)
 Known = TypeVar("Known")
 
 
-class Remembered(Generic[Known]):
+class CachedValue(Generic[Known]):
     """A value from the database as this process knows it. `last` stays while the database cannot be read."""
 
     def __init__(self, read: Callable[[], Known], first: Known, kept_s: float) -> None:
@@ -29,17 +29,19 @@ class Remembered(Generic[Known]):
         self._until = 0.0
         self._reads = SingleFlight[Known]()
 
-    async def fresh(self) -> Known:
+    async def get_fresh(self) -> Known:
         """Return the value, and read it first if it is old. Requests that come meanwhile wait for the same read."""
         if self._until < time.monotonic():
             try:
-                self.last = await self._reads.run(None, lambda: in_request_thread(self._connected))
-            except DatabaseError as fault:
-                logger.warning("the names of the site and its services: %s", fault)
+                self.last = await self._reads.run(
+                    None, lambda: run_in_request_thread(self._read_from_database)
+                )
+            except DatabaseError as error:
+                logger.warning("the names of the site and its services: %s", error)
             self._until = time.monotonic() + self._kept_s
         return self.last
 
-    def _connected(self) -> Known:
+    def _read_from_database(self) -> Known:
         close_old_connections()
         try:
             return self._read()
@@ -48,6 +50,6 @@ class Remembered(Generic[Known]):
 
 
 # The names of web addresses by domain.
-DOMAINS: Remembered[dict[str, str]] = Remembered(list_custom_domains, {}, NUMBERS.visit_recheck_s)
-# `dmsweb.site.front` renews this for each request that needs it.
-PUBLIC_NAMES = Remembered(load_public_names, PublicNames(), NUMBERS.site_address_kept_s)
+DOMAINS: CachedValue[dict[str, str]] = CachedValue(list_custom_domains, {}, NUMBERS.visit_recheck_s)
+# `dmsweb.site.middleware` renews this for each request that needs it.
+PUBLIC_NAMES = CachedValue(load_public_names, PublicNames(), NUMBERS.site_address_kept_s)

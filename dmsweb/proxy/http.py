@@ -13,8 +13,8 @@ from capabilities.config.numbers import NUMBERS
 from deployments.access.open.routes import RouteReplica
 from deployments.access.worker_interfaces import OpenFailedError
 from dmsweb.proxy.connection import ServiceConnection
-from dmsweb.proxy.rules.headers import SAFE, Headers, to_browser
-from dmsweb.sockets.watch import Lapsed
+from dmsweb.proxy.rules.headers import SAFE, Headers, rewrite_response_headers
+from dmsweb.sockets.watch import AccessEndedError
 from workers.streams.connection.replicas import ReplicaConnector, ServicePort, connect_to_instance
 
 Scope = MutableMapping[str, Any]
@@ -27,7 +27,7 @@ READ_AHEAD_BYTES = 1 << 20
 LEAVING = ("http.disconnect", "websocket.disconnect")
 
 
-class Client:
+class ProxyClient:
     """The messages of a client. The server says that it has left only to somebody who has read all before that."""
 
     def __init__(self, receive: Receive) -> None:
@@ -37,7 +37,7 @@ class Client:
         """Return the next message."""
         return self._ahead.popleft() if self._ahead else await self._receive()
 
-    async def left(self) -> None:
+    async def wait_for_disconnect(self) -> None:
         """Return when the client has left. Behind a large body, that stays unknown."""
         size = 0
         while size < READ_AHEAD_BYTES:
@@ -48,115 +48,123 @@ class Client:
         await asyncio.Event().wait()
 
 
-class Pool:
+class ServiceConnectionPool:
     """Idle connections to the ports of services, for their next requests."""
 
     def __init__(self) -> None:
         self._idle: dict[ServicePort, dict[RouteReplica, list[tuple[float, ServiceConnection]]]] = {}
         self._timers: dict[ServicePort, asyncio.TimerHandle] = {}
 
-    def take(self, port: ServicePort, copy: RouteReplica, idle_s: float) -> ServiceConnection | None:
+    def take(self, port: ServicePort, replica: RouteReplica, idle_s: float) -> ServiceConnection | None:
         """Return the connection that was used last, if it is still open and has rested for less than `idle_s`."""
-        idle = self._idle.get(port, {}).get(copy, [])
+        idle = self._idle.get(port, {}).get(replica, [])
         while idle and time.monotonic() - idle[-1][0] < idle_s:
             if (connection := idle.pop()[1]).reusable:
                 return connection
         return None
 
-    def give(self, port: ServicePort, copy: RouteReplica, connection: ServiceConnection) -> None:
+    def put_back(self, port: ServicePort, replica: RouteReplica, connection: ServiceConnection) -> None:
         """Keep a connection after a request."""
-        idle = self._idle.setdefault(port, {}).setdefault(copy, [])
+        idle = self._idle.setdefault(port, {}).setdefault(replica, [])
         idle.append((time.monotonic(), connection))
         if len(idle) > NUMBERS.visit_connections_kept:
             idle.pop(0)[1].close()
-        self._clear(port)
+        self._close_stale(port)
 
-    def _clear(self, port: ServicePort) -> None:
+    def _close_stale(self, port: ServicePort) -> None:
         """Close what was kept for too long, and what leads to a replaced instance: that waits for it to end."""
-        copies = self._idle.get(port, {})
-        for copy, idle in list(copies.items()):
-            kept_s = NUMBERS.visit_connection_kept_s - 0.1 if copy in port.latest.copies else 0.0
+        replicas = self._idle.get(port, {})
+        for replica, idle in list(replicas.items()):
+            kept_s = NUMBERS.visit_connection_kept_s - 0.1 if replica in port.latest.copies else 0.0
             while idle and time.monotonic() - idle[0][0] >= kept_s:
                 idle.pop(0)[1].close()
             if not idle:
-                del copies[copy]
+                del replicas[replica]
         if timer := self._timers.pop(port, None):
             timer.cancel()
-        if copies:
-            self._timers[port] = asyncio.get_running_loop().call_later(CLEAR_S, self._clear, port)
+        if replicas:
+            self._timers[port] = asyncio.get_running_loop().call_later(CLEAR_S, self._close_stale, port)
         else:
             self._idle.pop(port, None)
 
 
-POOL = Pool()
+POOL = ServiceConnectionPool()
 
 
-def target_of(scope: Scope) -> bytes:
+def get_request_target(scope: Scope) -> bytes:
     """Return the path and the query of a request, as its client wrote them."""
     return bytes(scope["raw_path"] + (b"?" + scope["query_string"] if scope["query_string"] else b""))
 
 
-async def exchange(
-    way: ReplicaConnector, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
+async def proxy_http_request(
+    connector: ReplicaConnector, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
 ) -> None:
     """Pass on the request with these headers, and the answer. Raises OpenFailedError before the answer has begun.
 
     When the right ends, the answer stays incomplete, so the server closes its connection.
     """
-    begun = False
+    started = False
 
-    async def noted(message: Message) -> None:
-        nonlocal begun
-        begun = True
+    async def send_tracked(message: Message) -> None:
+        nonlocal started
+        started = True
         await send(message)
 
     try:
         async with watch:
-            await _exchange(way, scope, headers, receive, noted)
-    except Lapsed:
-        if not begun:
+            await _exchange(connector, scope, headers, receive, send_tracked)
+    except AccessEndedError:
+        if not started:
             raise
 
 
 async def _exchange(
-    way: ReplicaConnector, scope: Scope, headers: Headers, receive: Receive, send: Send
+    connector: ReplicaConnector, scope: Scope, headers: Headers, receive: Receive, send: Send
 ) -> None:
-    given = dict(scope["headers"])
-    has_body = b"transfer-encoding" in given or given.get(b"content-length", b"0") != b"0"
-    if has_body and b"content-length" not in given:
+    header_values = dict(scope["headers"])
+    has_body = b"transfer-encoding" in header_values or header_values.get(b"content-length", b"0") != b"0"
+    if has_body and b"content-length" not in header_values:
         headers = [*headers, (b"transfer-encoding", b"chunked")]
     # Only such a request may be sent twice, which it has to be if its kept connection turns out to be closed.
     repeatable, reuse = scope["method"] in SAFE and not has_body, True
-    path, port, client = target_of(scope), way.port, Client(receive)
+    path, port, client = get_request_target(scope), connector.port, ProxyClient(receive)
 
-    async def connected(copy: RouteReplica) -> tuple[RouteReplica, ServiceConnection, bool]:
+    async def connect(replica: RouteReplica) -> tuple[RouteReplica, ServiceConnection, bool]:
         # A new way to another machine needs TLS and a WebSocket. Servers keep one open that they have just used.
-        idle_s = NUMBERS.visit_connection_kept_s if repeatable else NUMBERS.visit_connection_warm_s * copy.far
-        if reuse and (kept := POOL.take(port, copy, idle_s)):
-            return copy, kept, True
-        _, made = await connect_to_instance(copy.key, port.number, ServiceConnection)
-        assert isinstance(made, ServiceConnection)
-        return copy, made, False
+        idle_s = (
+            NUMBERS.visit_connection_kept_s if repeatable else NUMBERS.visit_connection_warm_s * replica.far
+        )
+        if reuse and (pooled := POOL.take(port, replica, idle_s)):
+            return replica, pooled, True
+        _, protocol = await connect_to_instance(replica.key, port.number, ServiceConnection)
+        assert isinstance(protocol, ServiceConnection)
+        return replica, protocol, False
 
     while True:
-        copy, connection, reused = await way.open(connected, client.left)
+        replica, connection, reused = await connector.open(connect, client.wait_for_disconnect)
         sending: asyncio.Task[None] | None = None
         whole = False
         try:
             try:
                 connection.send_head(scope["method"], path, headers)
-                sending = asyncio.ensure_future(_send_body(connection, client.receive, given, has_body))
-                status, found = await connection.head()
-            except OSError as fault:
+                sending = asyncio.ensure_future(
+                    _send_body(connection, client.receive, header_values, has_body)
+                )
+                status, response_headers = await connection.read_head()
+            except OSError as error:
                 reuse, waits = False, sending is None or not sending.done()
-                if repeatable and waits and (reused or await way.should_retry()):
+                if repeatable and waits and (reused or await connector.should_retry()):
                     continue
-                raise OpenFailedError("bad_answer", f"port {port.number} gave no answer: {fault}") from None
+                raise OpenFailedError("bad_answer", f"port {port.number} gave no answer: {error}") from None
             await send(
-                {"type": "http.response.start", "status": status, "headers": to_browser(status, found)}
+                {
+                    "type": "http.response.start",
+                    "status": status,
+                    "headers": rewrite_response_headers(status, response_headers),
+                }
             )
             with suppress(OSError):  # the server then closes the connection, so that the browser notices, too
-                while (piece := await connection.piece()) is not None:
+                while (piece := await connection.read_body_piece()) is not None:
                     await send({"type": "http.response.body", "body": piece, "more_body": True})
                 await send({"type": "http.response.body", "body": b""})
                 whole = True
@@ -166,19 +174,19 @@ async def _exchange(
                 await asyncio.gather(sending, return_exceptions=True)
             # A service that ignores a body reads it as a further request, and the next visitor would get that answer.
             # Only a way to another machine costs enough to be kept after a body, where the method expects one.
-            doubtful = has_body and (scope["method"] in SAFE or not copy.far)
-            if whole and connection.reusable and not doubtful:
-                POOL.give(port, copy, connection)
+            unsafe_to_reuse = has_body and (scope["method"] in SAFE or not replica.far)
+            if whole and connection.reusable and not unsafe_to_reuse:
+                POOL.put_back(port, replica, connection)
             else:
                 connection.close()
         return
 
 
 async def _send_body(
-    connection: ServiceConnection, receive: Receive, given: dict[bytes, bytes], more: bool
+    connection: ServiceConnection, receive: Receive, header_values: dict[bytes, bytes], more: bool
 ) -> None:
     """Send the request's body. Afterwards, end the connection if the browser leaves before the answer is complete."""
-    chunked = b"content-length" not in given
+    chunked = b"content-length" not in header_values
     with suppress(OSError):  # a service may answer without reading the body
         while more:
             message = await receive()

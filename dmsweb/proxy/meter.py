@@ -34,7 +34,7 @@ STORED_AFTER: Final = 5
 
 
 @dataclass(slots=True)
-class Flights:
+class InFlightRequests:
     """The requests of a service that are under way, and the seconds that all have spent so since the last reading."""
 
     number: int = 0
@@ -48,13 +48,13 @@ class Flights:
         self.number, self.changed_at = self.number + by, now
 
 
-class Meter:
+class TrafficMeter:
     """The figures that this process has not stored yet. Only the event loop may use it."""
 
     def __init__(self) -> None:
         self._used: set[str] = set()
         self._in_use = Counter[str]()
-        self._flights = defaultdict[tuple[str, str], Flights](Flights)
+        self._flights = defaultdict[tuple[str, str], InFlightRequests](InFlightRequests)
         self._sums = defaultdict[TrafficKey, RequestStats](RequestStats)
         self._storing: asyncio.Task[None] | None = None
 
@@ -68,7 +68,7 @@ class Meter:
             self._keep_storing()
 
     @contextmanager
-    def in_flight(self, deployment_id: str, service: str, *, is_use: bool) -> Iterator[None]:
+    def track_in_flight(self, deployment_id: str, service: str, *, is_use: bool) -> Iterator[None]:
         """Count a request as load for the time of the block. With `is_use`, it keeps the deployment awake so long."""
         self._flights[deployment_id, service].change(1)
         self._in_use[deployment_id] += is_use
@@ -79,7 +79,7 @@ class Meter:
             self._flights[deployment_id, service].change(-1)
             self._in_use[deployment_id] -= is_use
 
-    def answered(self, caller: TrafficKey, status: int, seconds: float) -> None:
+    def record_response(self, caller: TrafficKey, status: int, seconds: float) -> None:
         """Count the answer to a request."""
         self._sums[caller].add(RequestStats(1, 400 <= status < 500, status >= 500, seconds, seconds))
         self._keep_storing()
@@ -95,13 +95,15 @@ class Meter:
             await asyncio.sleep(INTERVAL_S * 1.01 - time.time() % INTERVAL_S)
             seconds, read_at = max(time.monotonic() - read_at, INTERVAL_S), time.monotonic()
             try:
-                await run_in_connection_thread(self._reading(seconds, with_sums=turn % STORED_AFTER == 0))
-            except DatabaseError as fault:
-                logger.warning("the requests of some seconds are not counted: %s", fault)
+                await run_in_connection_thread(
+                    self._take_reading(seconds, with_sums=turn % STORED_AFTER == 0)
+                )
+            except DatabaseError as error:
+                logger.warning("the requests of some seconds are not counted: %s", error)
             if not (self._used or self._flights or self._sums):
                 return
 
-    def _reading(self, seconds: float, *, with_sums: bool) -> Callable[[], None]:
+    def _take_reading(self, seconds: float, *, with_sums: bool) -> Callable[[], None]:
         """Take the figures of the last `seconds`, and return the work that stores them."""
         self._in_use = +self._in_use
         used, self._used = self._used | self._in_use.keys(), set()
@@ -129,4 +131,4 @@ def _write(
     record_traffic(sums, now)
 
 
-METER = Meter()
+METER = TrafficMeter()

@@ -24,8 +24,8 @@ from deployments.access.open.services import OPEN
 from deployments.access.open.visits import ensure_web_address, find_address_allocation, issue_visit_ticket
 from deployments.models import Access, Allocation, WebAddress
 from deployments.selectors import deployment_get, describe_access_denial, visible_to
-from dmsweb.proxy.front import ENTER
-from dmsweb.proxy.rules.hosts import LOCAL, service_host, service_named, split
+from dmsweb.proxy.middleware import ENTER
+from dmsweb.proxy.rules.hosts import LOCAL, find_service_host, find_service_name_in_host, split_host_header
 from node.actors.invocation import can_invoke
 from node.pages.requests import invoke_as_user
 from node.site.selectors import get_apps_domain, list_own_hostnames
@@ -36,7 +36,7 @@ from node.site.selectors import get_apps_domain, list_own_hostnames
 @never_cache
 def open_port(request: HttpRequest, pk: str, allocation: str, port: int) -> HttpResponse:
     """Open a port of an allocation in the browser."""
-    return _enter(request, _allocation(request, pk, allocation), port, None, "/")
+    return _redirect_with_ticket(request, _get_allocation_or_404(request, pk, allocation), port, None, "/")
 
 
 @require_safe
@@ -45,12 +45,17 @@ def open_port(request: HttpRequest, pk: str, allocation: str, port: int) -> Http
 def open_name(request: HttpRequest, name: str) -> HttpResponse:
     """Let somebody in who came to the address of a service, and lead them back to the path that they wanted."""
     address = get_object_or_404(WebAddress.objects.select_related("owner"), name=name)
-    found = find_address_allocation(address)
-    if found is None or not visible_to(get_caller_identity(request)).filter(pk=found.deployment_id).exists():
+    allocation = find_address_allocation(address)
+    if (
+        allocation is None
+        or not visible_to(get_caller_identity(request)).filter(pk=allocation.deployment_id).exists()
+    ):
         raise Http404("there is no such service, or it belongs to somebody else")
-    at = request.GET.get("host", "")
-    own = at if address.domain and split(at)[0] == address.domain else ""
-    return _enter(request, found, address.port, address, request.GET.get("path", "/"), own)
+    host = request.GET.get("host", "")
+    own = host if address.domain and split_host_header(host)[0] == address.domain else ""
+    return _redirect_with_ticket(
+        request, allocation, address.port, address, request.GET.get("path", "/"), own
+    )
 
 
 @login_required
@@ -58,29 +63,29 @@ def open_name(request: HttpRequest, name: str) -> HttpResponse:
 def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> HttpResponse:
     """Show and change who may open a port in a browser."""
     identity = get_caller_identity(request)
-    found = _allocation(request, pk, allocation)
-    deployment = found.deployment
+    instance = _get_allocation_or_404(request, pk, allocation)
+    deployment = instance.deployment
     if not can_invoke(identity, PUBLISH) or describe_access_denial(identity, deployment, PUBLISH):
         raise PermissionDenied("your role does not allow you to publish services")
     path, refused = "/", None
     if request.method == "POST":
-        asked: dict[str, object] = {"EnsembleID": pk, "AllocationName": str(found), "Port": port}
-        asked["Access"] = request.POST.get("access", "")
+        payload: dict[str, object] = {"EnsembleID": pk, "AllocationName": str(instance), "Port": port}
+        payload["Access"] = request.POST.get("access", "")
         if (days := request.POST.get("days", "")).isdecimal():
-            asked["LinkForS"] = int(days) * 86_400
+            payload["LinkForS"] = int(days) * 86_400
         if "domain" in request.POST:
-            asked["Domain"] = request.POST["domain"]
+            payload["Domain"] = request.POST["domain"]
         try:
-            path = invoke_as_user(request, PUBLISH, asked)["Path"]
+            path = invoke_as_user(request, PUBLISH, payload)["Path"]
         except Refusal as refusal:
             refused = refusal
-    address = ensure_web_address(found, port)
-    _, at_port = split(request.get_host())
-    host = service_host(request.get_host(), address.name, get_apps_domain())
+    address = ensure_web_address(instance, port)
+    _, at_port = split_host_header(request.get_host())
+    host = find_service_host(request.get_host(), address.name, get_apps_domain())
     shown = f"{address.domain}{at_port}" if address.domain else host
     context = {
-        "allocation": found,
-        "service": resolve_service_name(found),
+        "allocation": instance,
+        "service": resolve_service_name(instance),
         "port": port,
         "cost": VISITORS_COST if deployment.on_demand else "",
         "choices": Access.choices,
@@ -88,7 +93,7 @@ def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> H
         "access": resolve_address_access(address, deployment.pk),
         "shown": f"{request.scheme}://{shown}{path}" if shown else "",
         "is_new": path != "/",
-        "is_local": bool(host and split(host)[0].endswith(f".{LOCAL}")),
+        "is_local": bool(host and split_host_header(host)[0].endswith(f".{LOCAL}")),
         "may_name": can_see_all_deployments(identity),
         "refusal": refused,
     }
@@ -103,14 +108,14 @@ def tls_allowed(request: HttpRequest) -> HttpResponse:
         is_loopback_host(str(request.META.get("REMOTE_ADDR", "")))
         and "HTTP_X_FORWARDED_FOR" not in request.META
     )
-    label = service_named(name, get_apps_domain(), list_own_hostnames())
-    known = Q(domain=split(name)[0]) | Q(name=label or "")
-    if not direct or not WebAddress.objects.filter(known).exists():
+    label = find_service_name_in_host(name, get_apps_domain(), list_own_hostnames())
+    matches_name = Q(domain=split_host_header(name)[0]) | Q(name=label or "")
+    if not direct or not WebAddress.objects.filter(matches_name).exists():
         return HttpResponse("no service has this name\n", status=404, content_type="text/plain")
     return HttpResponse("yes\n", content_type="text/plain")
 
 
-def _allocation(request: HttpRequest, pk: str, name: str) -> Allocation:
+def _get_allocation_or_404(request: HttpRequest, pk: str, name: str) -> Allocation:
     """Return an allocation, or a copy of a service, of a deployment that the person may see."""
     try:
         return resolve_route_target(deployment_get(get_caller_identity(request), pk), name)[0]
@@ -118,7 +123,7 @@ def _allocation(request: HttpRequest, pk: str, name: str) -> Allocation:
         raise Http404(refusal.detail) from refusal
 
 
-def _enter(
+def _redirect_with_ticket(
     request: HttpRequest,
     allocation: Allocation,
     port: int,
@@ -139,9 +144,9 @@ def _enter(
         },
     )
     address = address or ensure_web_address(allocation, port)
-    host = host or service_host(request.get_host(), address.name, get_apps_domain())
+    host = host or find_service_host(request.get_host(), address.name, get_apps_domain())
     if host is None and address.domain:
-        host = f"{address.domain}{split(request.get_host())[1]}"
+        host = f"{address.domain}{split_host_header(request.get_host())[1]}"
     if host is None:
         context = {"allocation": allocation, "port": port, "host": request.get_host()}
         return render(request, "proxy/no_address.html", context)

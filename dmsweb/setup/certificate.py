@@ -16,7 +16,7 @@ from dmsweb.home import Home, write_private
 YEARS = 10
 
 
-def certificate_ensure(home: Home) -> None:
+def ensure_certificate(home: Home) -> None:
     """Create key and certificate in DMS_HOME/tls unless both exist.
 
     Peers must learn of a new one before they accept it.
@@ -37,7 +37,7 @@ def certificate_ensure(home: Home) -> None:
         x509.IPAddress(ipaddress.ip_address("127.0.0.1")),
         x509.IPAddress(ipaddress.ip_address("::1")),
     ]
-    made = (
+    certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
@@ -53,4 +53,4 @@ def certificate_ensure(home: Home) -> None:
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     write_private(folder / "key.pem", private.decode())
-    write_private(folder / "certificate.pem", made.public_bytes(serialization.Encoding.PEM).decode())
+    write_private(folder / "certificate.pem", certificate.public_bytes(serialization.Encoding.PEM).decode())

@@ -17,11 +17,11 @@ from django.core.checks import CheckMessage
 
 from capabilities.rules.product import INSTALLED
 from capabilities.rules.refusal import Refusal
-from dmsweb.launch import optional
+from dmsweb.launch import p2p_packages
 from dmsweb.launch.control import COMMANDS
 from dmsweb.launch.doctor import containers, host
 from dmsweb.launch.doctor.check import run_checks
-from dmsweb.setup.completeness import passing_lack, static_lack
+from dmsweb.setup.completeness import find_static_files_problem, find_transient_setup_problem
 from node.peers.rules import hosting
 from node.periodic.lease import read_beat_lease_holder
 from node.selectors import host_node
@@ -33,22 +33,22 @@ TAG = "site"
 
 def register() -> None:
     """Add these checks to those of this process."""
-    for check in (site, machine):
+    for check in (check_site, check_machine):
         checks.register(check, TAG)
 
 
-def site(**_: Any) -> list[CheckMessage]:
+def check_site(**_: Any) -> list[CheckMessage]:
     """Check the tables, the key and the home, and then the processes."""
     try:
-        lack = passing_lack()
+        problem = find_transient_setup_problem()
     except Refusal as refusal:
         return [checks.Error(refusal.detail, refusal.hint, id="dmsweb.E001")]
-    if lack:
-        return [checks.Warning(lack.detail, lack.hint, id="dmsweb.W001")]
-    return list(_processes())
+    if problem:
+        return [checks.Warning(problem.detail, problem.hint, id="dmsweb.W001")]
+    return list(_check_processes())
 
 
-def _processes() -> Iterator[CheckMessage]:
+def _check_processes() -> Iterator[CheckMessage]:
     if compute_node_state(host_node()) in WITHOUT_WORKER and not is_worker_running(
         settings.DMS_HOME.path("run")
     ):
@@ -59,22 +59,22 @@ def _processes() -> Iterator[CheckMessage]:
         yield checks.Warning(text, f"run {COMMANDS['beat']}", id="dmsweb.W003")
 
 
-def machine(**_: Any) -> list[CheckMessage]:
+def check_machine(**_: Any) -> list[CheckMessage]:
     """Check the static files, Redis, the container engine and the packages of libp2p."""
-    found: list[CheckMessage] = []
-    if lack := static_lack():
-        found.append(checks.Warning(lack.detail, lack.hint, id="dmsweb.W004"))
-    results = run_checks({"redis": host.broker, "docker": containers.engine})
+    messages: list[CheckMessage] = []
+    if problem := find_static_files_problem():
+        messages.append(checks.Warning(problem.detail, problem.hint, id="dmsweb.W004"))
+    results = run_checks({"redis": host.check_broker, "docker": containers.check_engine})
     for number, check in zip(("W005", "W006"), results, strict=True):
         if not check.ok:
             text = f"{check.name}: {check.detail}; {check.cost}"
-            found.append(checks.Warning(text, check.hint, id=f"dmsweb.{number}"))
+            messages.append(checks.Warning(text, check.hint, id=f"dmsweb.{number}"))
     if hosting.is_p2p_enabled() and find_spec("libp2p") is None:
-        install = f"run pip install -r {optional.LOCK}, which needs gcc, libgmp-dev and python3-dev"
-        if INSTALLED or sys.version_info[:2] > optional.NEWEST_PYTHON:
-            install = optional.hint()
+        install = f"run pip install -r {p2p_packages.LOCK}, which needs gcc, libgmp-dev and python3-dev"
+        if INSTALLED or sys.version_info[:2] > p2p_packages.NEWEST_PYTHON:
+            install = p2p_packages.describe_how_to_install()
         hint = f"{install}; or set DMS_P2P=off"
-        found.append(
+        messages.append(
             checks.Info(f"libp2p is not installed: {hosting.HTTPS_ONLY_TEXT}", hint, id="dmsweb.I007")
         )
-    return found
+    return messages

@@ -28,17 +28,17 @@ ONE_HOME = (
 NOT_MIGRATED = "not_migrated"
 
 
-def refuse_incomplete() -> None:
+def require_complete_site() -> None:
     """Raise Refusal unless the database has this release's tables, and the home has the key of its host node."""
     try:
         connection.ensure_connection()
     except OperationalError as error:
-        raise schema.unreachable(error) from None
-    current = schema.is_current()
+        raise schema.build_database_down_refusal(error) from None
+    current = schema.is_schema_current()
     if not current:
-        schema.refuse_newer()
-    refuse_other_home()
-    if (not current and schema.pending()) or _host() is None:
+        schema.require_known_migrations()
+    require_matching_home()
+    if (not current and schema.has_pending_migrations()) or _find_host_row() is None:
         raise Refusal(
             NOT_MIGRATED,
             "the site is not set up for this release: tables, keys or the node are missing",
@@ -47,10 +47,10 @@ def refuse_incomplete() -> None:
         )
 
 
-def passing_lack() -> Refusal | None:
+def find_transient_setup_problem() -> Refusal | None:
     """Return a lack for whose end a web process can wait. Raise Refusal for one that needs other settings or code."""
     try:
-        refuse_incomplete()
+        require_complete_site()
     except Refusal as refusal:
         if refusal.code not in (NOT_MIGRATED, "database_unreachable"):
             raise
@@ -60,7 +60,7 @@ def passing_lack() -> Refusal | None:
     return None
 
 
-def static_lack() -> Refusal | None:
+def find_static_files_problem() -> Refusal | None:
     """Return the refusal of all pages if the static files have never been collected."""
     if (Path(settings.STATIC_ROOT) / "staticfiles.json").exists():
         return None
@@ -68,54 +68,54 @@ def static_lack() -> Refusal | None:
     return Refusal("no_static_files", "the static files are missing", status=503, hint=hint)
 
 
-def refuse_other_home() -> None:
+def require_matching_home() -> None:
     """Raise Refusal if the database belongs to a site that has another home, or if the key cannot be unlocked."""
-    host = None if is_on_worker_node() else _host()
+    host = None if is_on_worker_node() else _find_host_row()
     if host is None:
         return
     name, hostname, peer_id = host
     path, shared = custody.get_keystore_path(), connection.vendor == "postgresql"
-    whose = f"the database belongs to the node {name} on {hostname or 'another machine'}"
+    ownership = f"the database belongs to the node {name} on {hostname or 'another machine'}"
     if not path.exists():
         lost = "restore the key file and secrets/ from the backup, or start with an empty DMS_HOME"
         hint = f"{ONE_HOME}. If the home is lost, restore a backup: {DMS} restore FILE --force"
         raise Refusal(
             "key_not_found",
-            f"{whose}, but its key is not at {path}",
+            f"{ownership}, but its key is not at {path}",
             status=503,
             hint=hint if shared else lost,
         )
     ours, home = custody.node_key().public.peer_id(), settings.DMS_HOME.root
-    if ours != peer_id and (node := _name_of(ours)):
+    if ours != peer_id and (node := _find_node_name(ours)):
         detail = f"{home} is the home of the worker node {node}, which has not joined the site or has left it"
         raise Refusal("not_joined", detail, status=503, hint=f"start it once with {DMS} worker")
     if not shared:
         return
     if ours != peer_id:
-        raise Refusal("other_home", f"{whose}, and {home} has another key", status=503, hint=ONE_HOME)
-    if _original_runs():
-        detail = f"{whose}, which runs with another home; {home} is a copy of it"
+        raise Refusal("other_home", f"{ownership}, and {home} has another key", status=503, hint=ONE_HOME)
+    if _is_original_home_running():
+        detail = f"{ownership}, which runs with another home; {home} is a copy of it"
         raise Refusal("other_home", detail, status=503, hint=f"{ONE_HOME}. To move the site, stop it first")
 
 
-def _host() -> tuple[str, str, str] | None:
+def _find_host_row() -> tuple[str, str, str] | None:
     try:
         with connection.cursor() as cursor:
             cursor.execute(HOST)
-            found: tuple[str, str, str] | None = cursor.fetchone()
+            row: tuple[str, str, str] | None = cursor.fetchone()
     except Error:
         return None
-    return found
+    return row
 
 
-def _name_of(peer_id: str) -> str | None:
+def _find_node_name(peer_id: str) -> str | None:
     with connection.cursor() as cursor:
         cursor.execute(NAME, [peer_id])
         return next((str(name) for (name,) in cursor.fetchall()), None)
 
 
-def _original_runs() -> bool:
-    """Say whether a process with the same key file in another folder uses the database (`record.client_name`)."""
+def _is_original_home_running() -> bool:
+    """Say whether a process with the same key file in another folder uses the database (`record.build_client_name_option`)."""
     ours = str(connection.settings_dict["OPTIONS"].get("fallback_application_name", ""))
     key, _, folder = ours.rpartition(" ")
     with connection.cursor() as cursor:

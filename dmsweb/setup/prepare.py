@@ -19,7 +19,7 @@ ADMIN = "admin"
 
 
 @dataclass(frozen=True, slots=True)
-class Prepared:
+class PreparedSite:
     """The result of the preparation for the supervisor.
 
     `keys` has the private keys by name, in libp2p's format as hex. `admin_password` is set only at the start that
@@ -34,7 +34,7 @@ class Prepared:
     release: str
 
 
-def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: int = 0) -> Prepared:
+def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: int = 0) -> PreparedSite:
     """Create what is missing in DMS_HOME and the databases; `progress` gets a short text before each slow step.
 
     Without `admin`, a site without an administrator gets none. `verbosity` is that of Django's `migrate`.
@@ -46,43 +46,51 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
     from django.conf import settings
     from django.utils import timezone
 
-    from dmsweb.accounts.roles import roles_ensure
-    from dmsweb.database.record import note
-    from dmsweb.database.schema import migrate_if_needed, release
+    from dmsweb.accounts.roles import reconcile_roles
+    from dmsweb.database.record import record_postgresql_database
+    from dmsweb.database.schema import compute_release_id, migrate_if_needed
     from dmsweb.launch.hosts import membership
     from dmsweb.setup import hosts
-    from dmsweb.setup.certificate import certificate_ensure
-    from dmsweb.setup.entering import identity_note
-    from dmsweb.setup.steps import admin_ensure, broker_check, key_ensure, local_token_ensure, node_ensure
-    from dmsweb.setup.upgrade import beside_supervisor, upgrading
-    from dmsweb.setup.upgraded import upgrade_note
+    from dmsweb.setup.certificate import ensure_certificate
+    from dmsweb.setup.registration import record_home_identity
+    from dmsweb.setup.steps import (
+        ensure_admin,
+        ensure_local_token,
+        ensure_node,
+        ensure_node_key,
+        validate_broker_url,
+    )
+    from dmsweb.setup.upgrade import guard_schema_upgrade, is_run_by_other_supervisor
+    from dmsweb.setup.upgraded import record_upgrade_steps
     from node.hosts.rules.lease import get_own_leader_term
     from node.models import Node
 
     home = settings.DMS_HOME
     home.create()
     if os.environ.get("REDIS_URL") or os.environ.get("REDIS_URL_FILE"):
-        broker_check(settings.REDIS_URL, progress)
-    with upgrading(progress):
+        validate_broker_url(settings.REDIS_URL, progress)
+    with guard_schema_upgrade(progress):
         migrate_if_needed(progress, verbosity)
         if settings.DMS_TLS_SELF:
-            certificate_ensure(home)
-        note(home, settings.DATABASES["default"])
-        key, first_start = key_ensure(progress)
-        node = node_ensure(key, socket.gethostname(), os.environ.get("DMS_SITE_NAME", ""))
+            ensure_certificate(home)
+        record_postgresql_database(home, settings.DATABASES["default"])
+        key, first_start = ensure_node_key(progress)
+        node = ensure_node(key, socket.gethostname(), os.environ.get("DMS_SITE_NAME", ""))
         # The other machines follow this release, so it must be that of the site that runs.
-        if get_own_leader_term() or not (beside_supervisor() or membership.read(home) or hosts.has_several()):
-            Node.objects.filter(pk=node.pk).update(release=release())
-        password = admin_ensure(ADMIN, secrets.token_urlsafe(PASSWORD_BYTES)) if admin else None
-        roles_ensure()
-        local_token_ensure()
-        identity_note(hosts.own_node())
-        upgrade_note(home, timezone.now())
-    return Prepared(
+        if get_own_leader_term() or not (
+            is_run_by_other_supervisor() or membership.read(home) or hosts.has_several_hosts()
+        ):
+            Node.objects.filter(pk=node.pk).update(release=compute_release_id())
+        password = ensure_admin(ADMIN, secrets.token_urlsafe(PASSWORD_BYTES)) if admin else None
+        reconcile_roles()
+        ensure_local_token()
+        record_home_identity(hosts.load_own_node())
+        record_upgrade_steps(home, timezone.now())
+    return PreparedSite(
         keys={"dms": key.marshal().hex()},
         admin_password=password,
         did=node.identity.did,
         peer_id=node.peer_id,
         first_start=first_start,
-        release=release(),
+        release=compute_release_id(),
     )

@@ -18,10 +18,10 @@ from capabilities.models import Identity
 from capabilities.people.rules import ADMIN
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.models import ApiToken, User
-from dmsweb.accounts.roles import role_assign
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.roles import assign_role
+from dmsweb.accounts.services import create_user
 from dmsweb.home import write_private
-from dmsweb.launch.processes.members import site_runs
+from dmsweb.launch.processes.members import is_site_running
 from node.models import Node
 
 BROKER_S = 3.0
@@ -29,7 +29,7 @@ NODE_NAME_MAX = 64
 LOCAL_TOKEN_NAME = "local command line"  # noqa: S105 - the name in the list of API tokens
 
 
-def broker_check(url: str, progress: Callable[[str], None]) -> None:
+def validate_broker_url(url: str, progress: Callable[[str], None]) -> None:
     """Check the Redis that REDIS_URL names; raise Refusal if it does not accept the password.
 
     A Redis that does not answer may do so later: the processes try again, and the sweep works without it.
@@ -57,7 +57,7 @@ def broker_check(url: str, progress: Callable[[str], None]) -> None:
         progress(f"the Redis in REDIS_URL does not answer yet: {error}")
 
 
-def key_ensure(progress: Callable[[str], None]) -> tuple[PrivateKey, bool]:
+def ensure_node_key(progress: Callable[[str], None]) -> tuple[PrivateKey, bool]:
     """Return the node's key and whether this call created it; unlock the keystore at most once."""
     path = custody.get_keystore_path()
     if path.exists():
@@ -75,18 +75,18 @@ def key_ensure(progress: Callable[[str], None]) -> tuple[PrivateKey, bool]:
     return key, True
 
 
-def node_ensure(key: PrivateKey, hostname: str, name: str = "") -> Node:
+def ensure_node(key: PrivateKey, hostname: str, name: str = "") -> Node:
     """Return the node of this key, with its identity and rows. `name` is for a new one."""
     did = encode_did_key(key.public)
     node = Node.objects.select_related("identity").filter(identity__did=did).first()
-    return node or node_row(key, hostname, name)
+    return node or create_node_row(key, hostname, name)
 
 
-def node_row(key: PrivateKey, hostname: str, name: str = "") -> Node:
+def create_node_row(key: PrivateKey, hostname: str, name: str = "") -> Node:
     """Create the row of a node, by default named after its machine. A taken name gets a part of the peer id."""
     did = encode_did_key(key.public)
     with transaction.atomic():
-        name = _free_name(name or hostname, key)
+        name = _choose_free_name(name or hostname, key)
         identity, _ = Identity.objects.get_or_create(
             did=did, defaults={"kind": Identity.Kind.NODE, "name": name}
         )
@@ -100,15 +100,15 @@ def node_row(key: PrivateKey, hostname: str, name: str = "") -> Node:
         )
 
 
-def admin_ensure(name: str, password: str) -> str | None:
+def ensure_admin(name: str, password: str) -> str | None:
     """Create the administrator if there is none; return the password only then."""
     if User.objects.filter(is_superuser=True, is_active=True).exists():
         return None
-    user_create(name, password, admin=True)
+    create_user(name, password, admin=True)
     return password
 
 
-def local_token_ensure() -> None:
+def ensure_local_token() -> None:
     """Store an API token of the first administrator for the local command line, unless the stored one is valid."""
     path = settings.DMS_HOME.path("secrets", "cli-token")
     text = path.read_text().strip() if path.exists() else ""
@@ -122,21 +122,21 @@ def local_token_ensure() -> None:
     write_private(path, text)
 
 
-def quiet_while_down() -> None:
+def mute_live_warnings_if_down() -> None:
     """Do not warn of live updates that cannot be published while the site is down: no page waits for them."""
-    if not site_runs(settings.DMS_HOME):
+    if not is_site_running(settings.DMS_HOME):
         logging.getLogger("node.pages.live").setLevel(logging.ERROR)
 
 
-def superuser_complete(user: User) -> None:
+def complete_superuser(user: User) -> None:
     """Give a superuser a key and the administrator's role. Before the site has a node, there is nothing to give."""
     if Node.objects.exists():
-        quiet_while_down()
-        role_assign(user, ADMIN)
-        local_token_ensure()
+        mute_live_warnings_if_down()
+        assign_role(user, ADMIN)
+        ensure_local_token()
 
 
-def _free_name(hostname: str, key: PrivateKey) -> str:
+def _choose_free_name(hostname: str, key: PrivateKey) -> str:
     name = re.sub(r"[^A-Za-z0-9._-]+", "-", hostname)[:NODE_NAME_MAX] or "node"
     if Node.known.filter(name=name).exists():
         return f"{name[: NODE_NAME_MAX - 9]}-{key.public.peer_id()[-8:]}"

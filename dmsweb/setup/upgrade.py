@@ -12,12 +12,12 @@ from django.conf import settings
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.backup.databases import snapshot
+from dmsweb.backup.databases import dump_databases
 from dmsweb.database import schema
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.processes import members, table
-from dmsweb.setup.completeness import refuse_other_home
-from dmsweb.setup.hosts import has_several
+from dmsweb.setup.completeness import require_matching_home
+from dmsweb.setup.hosts import has_several_hosts
 from node.hosts.rules.lease import get_own_leader_term
 from node.workers.locks import hold_file_lock
 
@@ -29,45 +29,49 @@ UNFINISHED = ".unfinished"
 
 
 @contextmanager
-def upgrading(progress: Callable[[str], None]) -> Iterator[None]:
+def guard_schema_upgrade(progress: Callable[[str], None]) -> Iterator[None]:
     """Be the only one who prepares the site; a second one waits. Raise Refusal before anything has changed."""
     home = settings.DMS_HOME
     with hold_file_lock(home.path("run", "prepare.lock")):
-        current = schema.is_current()
+        current = schema.is_schema_current()
         if not current:
-            schema.refuse_newer()
-        refuse_other_home()
-        if not current and schema.pending():
-            if not get_own_leader_term() and (membership.read(home) or has_several()):
+            schema.require_known_migrations()
+        require_matching_home()
+        if not current and schema.has_pending_migrations():
+            if not get_own_leader_term() and (membership.read(home) or has_several_hosts()):
                 hint = f"stop all hosts but one, and start that one with {DMS} up"
                 raise Refusal(
                     "not_elected", "only the leader may change the site's tables", status=409, hint=hint
                 )
-            if _other_release_runs():
-                raise schema.other_release_runs()
+            if _is_other_release_running():
+                raise schema.build_other_release_refusal()
             # `./dms upgrade` has made the copy of a service with one host, and goes back to it by itself.
-            if schema.applied()["default"] > 0 and (get_own_leader_term() or not home.of_service):
-                _copy(home.path(COPY), progress)
+            if schema.count_applied_migrations()["default"] > 0 and (
+                get_own_leader_term() or not home.is_service_home
+            ):
+                _back_up_databases(home.path(COPY), progress)
         yield
         home.path(COPY, UNFINISHED).unlink(missing_ok=True)
 
 
-def beside_supervisor() -> bool:
+def is_run_by_other_supervisor() -> bool:
     """Say whether `./dms up` runs the site, and has prepared it itself."""
     home = settings.DMS_HOME
     site = table.read_json(home.path("run", "site.json"))
     # A site that does not know its DID yet is still being prepared.
-    return not members.supervised() and "did" in site and table.running_pid(home) is not None
+    return not members.is_supervised() and "did" in site and table.find_supervisor_pid(home) is not None
 
 
-def _other_release_runs() -> bool:
+def _is_other_release_running() -> bool:
     """A web process of this release may run: it waits for the tables."""
-    ours = schema.fingerprint()
-    return beside_supervisor() or any(one.migrations != ours for one in members.living(settings.DMS_HOME))
+    ours = schema.hash_migration_files()
+    return is_run_by_other_supervisor() or any(
+        process.migrations != ours for process in members.list_live_processes(settings.DMS_HOME)
+    )
 
 
-def _copy(folder: Path, progress: Callable[[str], None]) -> None:
-    before = json.dumps(schema.applied())
+def _back_up_databases(folder: Path, progress: Callable[[str], None]) -> None:
+    before = json.dumps(schema.count_applied_migrations())
     with suppress(FileNotFoundError):
         if (folder / UNFINISHED).read_text() != before:
             return  # the last attempt broke off halfway, and the copy is from before it
@@ -76,14 +80,14 @@ def _copy(folder: Path, progress: Callable[[str], None]) -> None:
     shutil.rmtree(draft, ignore_errors=True)
     try:
         draft.mkdir(mode=0o700)
-        snapshot(draft)
+        dump_databases(draft)
         (draft / UNFINISHED).write_text(before)
-    except (Refusal, OSError) as fault:
+    except (Refusal, OSError) as error:
         # Often the server is newer than this machine's pg_dump. Such a site must still be able to upgrade.
         shutil.rmtree(draft, ignore_errors=True)
         older = f"; {folder} still has the copy from before an earlier upgrade" if folder.exists() else ""
         progress(
-            f"going on without a copy: {fault.detail_with_hint if isinstance(fault, Refusal) else fault}{older}"
+            f"going on without a copy: {error.detail_with_hint if isinstance(error, Refusal) else error}{older}"
         )
     else:
         shutil.rmtree(folder, ignore_errors=True)

@@ -20,14 +20,14 @@ from deployments.models import Deployment, Job, Sharing, Transfer, WebAddress
 from deployments.rules.states import UNFINISHED
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.home import Home, write_private
-from dmsweb.launch.doctor.upgrade import NOTE, steps_from
+from dmsweb.launch.doctor.upgrade import NOTE, list_upgrade_steps_since
 from node.models import Allowance, LoggerSettings, Node, Peer, SiteSettings, Volume
 
 # The site cannot tell that somebody has taken a step, so it names the steps for a while.
 SHOWN_FOR: Final = timedelta(days=30)
 FIRST: Final = "0001_initial"
 # The first migration of `deployments` that each release lacks, from the oldest release on.
-LACKED: Final = {
+FIRST_MISSING_MIGRATION: Final = {
     "0.1": "0018_manifest_from_rows",
     "0.2": "0036_person_of_a_job",
     "0.3": "0068_release_0_4",
@@ -48,21 +48,21 @@ SUPPLIES: Final = (
 Sign = Callable[[datetime], Iterable[str] | bool]
 
 
-def _older(upgraded_at: datetime) -> QuerySet[Deployment]:
+def _filter_older_deployments(upgraded_at: datetime) -> QuerySet[Deployment]:
     """Return the unfinished deployments of this site's people that have had no new version since the upgrade."""
     return Deployment.objects.filter(
         status__in=UNFINISHED, job__isnull=True, created_at__lt=upgraded_at
     ).exclude(version__number__gt=1, version__created_at__gt=upgraded_at)
 
 
-def _saying(pattern: str, upgraded_at: datetime) -> Iterable[str]:
+def _list_matching_deployments(pattern: str, upgraded_at: datetime) -> Iterable[str]:
     """Return the older deployments whose ensemble, as JSON, has the pattern."""
-    documents = _older(upgraded_at).values_list("name", "version__ensemble")
+    documents = _filter_older_deployments(upgraded_at).values_list("name", "version__ensemble")
     return (name for name, ensemble in documents.iterator() if re.search(pattern, json.dumps(ensemble)))
 
 
 def _has_managers(upgraded_at: datetime) -> bool:
-    older = _older(upgraded_at)
+    older = _filter_older_deployments(upgraded_at)
     return (
         Sharing.objects.filter(deployment__in=older, level="manage").exists()
         or older.filter(team__isnull=False, team_level="manage").exists()
@@ -76,13 +76,13 @@ SIGNS: Final[Mapping[str, Sign]] = {
         update__isnull=False, state="done", created_at__lt=at
     ).values_list("name", flat=True),
     "step_lease": lambda _: "DMS_STEP_LEASE_S" in os.environ,
-    "shared_service": lambda _: settings.DMS_HOME.of_service and connection.vendor == "postgresql",
+    "shared_service": lambda _: settings.DMS_HOME.is_service_home and connection.vendor == "postgresql",
     "mail": lambda _: "DMS_EMAIL_HOST" in os.environ or SiteSettings.objects.exclude(mail_host="").exists(),
     "other_sites": lambda _: Peer.objects.exists(),
-    "contracts": partial(_saying, r'"contracts": \{"'),
-    "redeploy": partial(_saying, r'"failure_recovery": "redeploy"'),
-    "several_containers": partial(_saying, r'"executor": "docker".*"executor": "docker"'),
-    "redundancy": partial(_saying, r'"redundancy": [1-9]'),
+    "contracts": partial(_list_matching_deployments, r'"contracts": \{"'),
+    "redeploy": partial(_list_matching_deployments, r'"failure_recovery": "redeploy"'),
+    "several_containers": partial(_list_matching_deployments, r'"executor": "docker".*"executor": "docker"'),
+    "redundancy": partial(_list_matching_deployments, r'"redundancy": [1-9]'),
     "disputed_volumes": lambda _: Volume.objects.filter(disputed=True).values_list("name", flat=True),
     "managers": _has_managers,
     "published": lambda at: (
@@ -104,7 +104,7 @@ SIGNS: Final[Mapping[str, Sign]] = {
 }
 
 
-def recent_upgrade(now: datetime) -> tuple[str, datetime] | None:
+def find_recent_upgrade(now: datetime) -> tuple[str, datetime] | None:
     """Return the oldest release that the site has left within `SHOWN_FOR`, and when it did.
 
     A site has run a release if its first node is older than a migration that this release lacks. Rows that are older
@@ -115,21 +115,21 @@ def recent_upgrade(now: datetime) -> tuple[str, datetime] | None:
     born = Node.objects.order_by("created_at").values_list("created_at", flat=True).first()
     if born is None or FIRST not in applied or born < applied[FIRST]:
         return None
-    left = ((release, applied[name]) for release, name in LACKED.items() if name in applied)
+    left = ((release, applied[name]) for release, name in FIRST_MISSING_MIGRATION.items() if name in applied)
     return next(((release, at) for release, at in left if born < at and now - at < SHOWN_FOR), None)
 
 
-def upgrade_note(home: Home, now: datetime) -> None:
+def record_upgrade_steps(home: Home, now: datetime) -> None:
     """Write down which steps apply, or remove the note if there was no recent upgrade."""
     home.path(*NOTE).unlink(missing_ok=True)
-    if (upgrade := recent_upgrade(now)) is None:
+    if (upgrade := find_recent_upgrade(now)) is None:
         return
     release, upgraded_at = upgrade
     signs: dict[str, list[str]] = {}
-    for sign in (step.sign for step in steps_from(release) if step.sign):
-        found = SIGNS[sign](upgraded_at)
-        names = [] if isinstance(found, bool) else sorted(set(found))
-        if found is True or names:
+    for sign in (step.sign for step in list_upgrade_steps_since(release) if step.sign):
+        affected = SIGNS[sign](upgraded_at)
+        names = [] if isinstance(affected, bool) else sorted(set(affected))
+        if affected is True or names:
             signs[sign] = names
     note = {"release": release, "day": f"{upgraded_at:%Y-%m-%d}", "signs": signs}
     write_private(home.path(*NOTE), json.dumps(note))

@@ -14,38 +14,38 @@ from django.db import connections
 from capabilities.config.garbage_collection import freeze_loaded_objects
 from capabilities.rules.refusal import Refusal
 from dmsweb.database import schema
-from dmsweb.setup.completeness import refuse_incomplete
-from dmsweb.setup.entering import identity_note, site_enter
+from dmsweb.setup.completeness import require_complete_site
+from dmsweb.setup.registration import record_home_identity, register_site_process
 from node.workers.rules import is_on_worker_node
 from workers.runtime import lifecycle, queues
 from workers.runtime.heartbeat import RELEASE_VARIABLE
 
 
-def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
+def prepare_worker(app: Celery, options: Mapping[str, Any]) -> None:
     """Prepare a worker with these options of the command line. Raises SystemExit with the reason if it cannot work."""
     os.environ.setdefault("DMS_PROCESS", "worker")
     try:
-        _pool_check(app, options)
+        _require_thread_pool(app, options)
         # A worker node compares releases with each heartbeat instead.
         if not is_on_worker_node():
-            refuse_incomplete()
+            require_complete_site()
         node = lifecycle.load_own_node()
-        identity_note(node)
+        record_home_identity(node)
         queues.configure_worker_queues(app, node.pk, requested=options.get("queues") or ())
-        site_enter("worker+beat" if options.get("beat") else "worker")
+        register_site_process("worker+beat" if options.get("beat") else "worker")
     except Refusal as refusal:
         raise SystemExit(refusal.detail_with_hint) from None
-    except DatabaseFault as fault:
-        raise SystemExit(f"the database cannot be used: {' '.join(str(fault).split())}") from None
+    except DatabaseFault as error:
+        raise SystemExit(f"the database cannot be used: {' '.join(str(error).split())}") from None
     finally:
         # `--beat` forks this process, and a connection must not be shared.
         connections.close_all()
     os.environ["DMS_NODE_ID"] = str(node.pk)
-    os.environ[RELEASE_VARIABLE] = schema.release()
+    os.environ[RELEASE_VARIABLE] = schema.compute_release_id()
     freeze_loaded_objects()
 
 
-def _pool_check(app: Celery, options: Mapping[str, Any]) -> None:
+def _require_thread_pool(app: Celery, options: Mapping[str, Any]) -> None:
     """Refuse other pools than threads. Celery itself replaces `-P prefork` by the configured pool."""
     pool = get_implementation(options.get("pool") or app.conf.worker_pool)
     if pool is not get_implementation("threads"):

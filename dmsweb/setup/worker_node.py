@@ -20,14 +20,14 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.version import is_same_version
-from dmsweb.database.record import note
-from dmsweb.database.schema import applied, release, unreachable
+from dmsweb.database.record import record_postgresql_database
+from dmsweb.database.schema import build_database_down_refusal, compute_release_id, count_applied_migrations
 from dmsweb.env import env_text
 from dmsweb.launch.hosts import membership
-from dmsweb.launch.preparing import Prepared
-from dmsweb.launch.shared import Shared
+from dmsweb.launch.preparation import PreparationResult
+from dmsweb.launch.site_addresses import SharedAddresses
 from dmsweb.setup import hosts
-from dmsweb.setup.steps import broker_check, key_ensure, local_token_ensure, node_row
+from dmsweb.setup.steps import create_node_row, ensure_local_token, ensure_node_key, validate_broker_url
 from node.actors.registry import Call
 from node.hosts.services import remove_host, require_not_leader
 from node.machine.services import onboarding
@@ -40,7 +40,7 @@ from workers.runner.reconciliation import remove_orphaned_executions
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
-def join_site(name: str, progress: Callable[[str], None]) -> Prepared:
+def join_site(name: str, progress: Callable[[str], None]) -> PreparationResult:
     """Return the keys and ids that the supervisor needs. Raises Refusal if this machine cannot join."""
     if name and not NAME.fullmatch(name):
         raise Refusal(
@@ -48,12 +48,12 @@ def join_site(name: str, progress: Callable[[str], None]) -> Prepared:
             f"{name!r} is not a valid name of a node",
             hint="use letters, digits, dots, dashes and underscores",
         )
-    _shared_check()
+    _require_shareable_addresses()
     progress("connecting to the site's database")
-    broker_check(settings.REDIS_URL, progress)
-    host = _host()
-    _release_check(host)
-    key_ensure(progress)
+    validate_broker_url(settings.REDIS_URL, progress)
+    host = _load_host_node()
+    _require_same_release(host)
+    ensure_node_key(progress)
     key = custody.load_own_key()
     did = encode_did_key(key.public)
     if did == host.identity.did and not membership.is_host(settings.DMS_HOME):
@@ -63,11 +63,11 @@ def join_site(name: str, progress: Callable[[str], None]) -> Prepared:
             status=409,
             hint=f"start it with {DMS} up; a second node on this machine needs a DMS_HOME of its own",
         )
-    node = _node(key, name, did)
-    note(settings.DMS_HOME, settings.DATABASES["default"])
-    if hosts.register(node):
-        local_token_ensure()
-    return Prepared(
+    node = _get_or_create_node(key, name, did)
+    record_postgresql_database(settings.DMS_HOME, settings.DATABASES["default"])
+    if hosts.register_if_host(node):
+        ensure_local_token()
+    return PreparationResult(
         keys=custody.export_keys_for_children(),
         did=did,
         peer_id=node.peer_id,
@@ -105,29 +105,29 @@ def leave_site() -> str:
     return node.name
 
 
-def _shared_check() -> None:
-    faults = Shared(env_text("DATABASE_URL"), settings.REDIS_URL).faults()
-    if faults:
+def _require_shareable_addresses() -> None:
+    problems = SharedAddresses(env_text("DATABASE_URL"), settings.REDIS_URL).list_problems()
+    if problems:
         raise Refusal(
             "not_shared",
-            "; ".join(fault for fault, _ in faults),
-            hint="; ".join(f"set {hint}" for _, hint in faults),
-            reasons=tuple(Reason("shared", fault, hint=hint) for fault, hint in faults),
+            "; ".join(problem for problem, _ in problems),
+            hint="; ".join(f"set {hint}" for _, hint in problems),
+            reasons=tuple(Reason("shared", problem, hint=hint) for problem, hint in problems),
         )
 
 
-def _host() -> Node:
+def _load_host_node() -> Node:
     """Return the host node; raise Refusal if the database cannot be reached, or no site uses it yet."""
     try:
-        counts = applied()
+        counts = count_applied_migrations()
         if counts["default"] > 0:
             return host_node()
     except Refusal:
         pass
-    except DatabaseFault as fault:
-        raise _unreachable(str(fault)) from None
+    except DatabaseFault as error:
+        raise _build_unreachable_refusal(str(error)) from None
     if counts["default"] < 0:
-        raise _unreachable("it does not answer, or lacks the tables of a site")
+        raise _build_unreachable_refusal("it does not answer, or lacks the tables of a site")
     raise Refusal(
         "no_site",
         "no site uses the database in DATABASE_URL yet",
@@ -136,14 +136,14 @@ def _host() -> Node:
     )
 
 
-def _unreachable(why: str) -> Refusal:
-    return unreachable(
-        why, "compare DATABASE_URL with that of the host node, and check pg_hba.conf and the firewall"
+def _build_unreachable_refusal(reason: str) -> Refusal:
+    return build_database_down_refusal(
+        reason, "compare DATABASE_URL with that of the host node, and check pg_hba.conf and the firewall"
     )
 
 
-def _release_check(host: Node) -> None:
-    own = release()
+def _require_same_release(host: Node) -> None:
+    own = compute_release_id()
     if is_same_version(host.release, own):
         return
     raise Refusal(
@@ -154,16 +154,16 @@ def _release_check(host: Node) -> None:
     )
 
 
-def _node(key: Any, name: str, did: str) -> Node:
-    known = Node.objects.select_related("identity").filter(identity__did=did).first()
-    if known is not None and name not in ("", known.name):
+def _get_or_create_node(key: Any, name: str, did: str) -> Node:
+    existing = Node.objects.select_related("identity").filter(identity__did=did).first()
+    if existing is not None and name not in ("", existing.name):
         raise Refusal(
             "other_node",
-            f"this home belongs to the node {known.name} of the site, not to {name}",
+            f"this home belongs to the node {existing.name} of the site, not to {name}",
             status=409,
-            hint=f"{DMS} worker --node {known.name}, or another DMS_HOME",
+            hint=f"{DMS} worker --node {existing.name}, or another DMS_HOME",
         )
-    wanted = known.name if known else name or socket.gethostname()
+    wanted = existing.name if existing else name or socket.gethostname()
     other = Node.known.filter(name=wanted).exclude(identity__did=did).first()
     if other is not None and name:
         whose = (
@@ -176,6 +176,6 @@ def _node(key: Any, name: str, did: str) -> Node:
             hint="choose another name, or use the DMS_HOME that has the key of that node",
         )
     with transaction.atomic():
-        node = known or node_row(key, wanted)
-        Node.objects.filter(pk=node.pk).update(release=release())
+        node = existing or create_node_row(key, wanted)
+        Node.objects.filter(pk=node.pk).update(release=compute_release_id())
     return node

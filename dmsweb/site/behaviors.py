@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from dmsweb.site.services import settings_change
-from dmsweb.site.values import SETTINGS, Values, from_environment
+from dmsweb.site.services import change_site_settings
+from dmsweb.site.values import SETTINGS, EffectiveSettings, is_set_by_environment
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.selectors import get_own_site_name
@@ -65,24 +65,24 @@ class SiteSettingsResponse(Message):
     settings: dict[str, SiteSetting]
 
 
-def _present() -> SiteSettingsResponse:
-    values = Values()
-    found = {
+def _build_settings_response() -> SiteSettingsResponse:
+    values = EffectiveSettings()
+    by_name = {
         name: SiteSetting(
-            value=("(set)" if values.has(name) else "") if one.secret else values[name],
-            variable=one.variable,
-            from_environment=from_environment(name),
+            value=("(set)" if values.has(name) else "") if setting.secret else values[name],
+            variable=setting.variable,
+            from_environment=is_set_by_environment(name),
         )
-        for name, one in SETTINGS.items()
+        for name, setting in SETTINGS.items()
     }
-    earlier = "" if from_environment("address") else values.row.earlier_address
-    return SiteSettingsResponse(name=get_own_site_name(), earlier_address=earlier, settings=found)
+    earlier = "" if is_set_by_environment("address") else values.row.earlier_address
+    return SiteSettingsResponse(name=get_own_site_name(), earlier_address=earlier, settings=by_name)
 
 
 @behavior(GET, request=Empty, response=SiteSettingsResponse)
 def site_settings_get(call: Call, request: Empty) -> SiteSettingsResponse:
     """Return the site's name, address, domain of services, mail server and login provider, and where each is set."""
-    return _present()
+    return _build_settings_response()
 
 
 @behavior(
@@ -94,6 +94,6 @@ def site_settings_get(call: Call, request: Empty) -> SiteSettingsResponse:
 )
 def site_settings_set(call: Call, request: SiteSettingsRequest) -> SiteSettingsResponse:
     """Change settings of the site: all that the request names or, after a fault, none."""
-    wanted = request.model_dump(exclude_none=True, exclude={"name", "through"})
-    settings_change(call, wanted, name=request.name, through=request.through)
-    return _present()
+    changes = request.model_dump(exclude_none=True, exclude={"name", "through"})
+    change_site_settings(call, changes, name=request.name, through=request.through)
+    return _build_settings_response()

@@ -10,9 +10,9 @@ from django.db import transaction
 
 from capabilities.key import custody
 from capabilities.rules.refusal import Reason, Refusal
-from dmsweb.proxy.rules.hosts import service_named, split
-from dmsweb.site.rules import checked
-from dmsweb.site.values import PURPOSE, SETTINGS, Value, Values, from_environment
+from dmsweb.proxy.rules.hosts import find_service_name_in_host, split_host_header
+from dmsweb.site.rules import validate_site_setting
+from dmsweb.site.values import PURPOSE, SETTINGS, EffectiveSettings, SettingValue, is_set_by_environment
 from node.actors.registry import Call
 from node.capability.services import capability_set
 from node.models import Node, SiteSettings
@@ -22,10 +22,10 @@ from node.site.selectors import load_site_settings
 SECRET_MAX: Final = 2_000
 
 
-def settings_change(
-    call: Call, wanted: Mapping[str, Value], *, name: str | None, through: str | None
+def change_site_settings(
+    call: Call, changes: Mapping[str, SettingValue], *, name: str | None, through: str | None
 ) -> None:
-    """Store the `wanted` settings and the site's `name`. Raise Refusal with every fault, and change nothing then.
+    """Store the `changes` settings and the site's `name`. Raise Refusal with every fault, and change nothing then.
 
     `through` is the host at which the caller reaches the site. No change closes it.
     """
@@ -41,39 +41,41 @@ def settings_change(
         # The node's row is the lock: of two changes at once, the second waits for the first.
         Node.objects.select_for_update(of=("self",), no_key=True).get(pk=call.node.pk)
         row, before = load_site_settings(), load_site_settings()
-        reasons = [reason for key, value in wanted.items() for reason in _take(row, key, value)]
-        _forget_secrets(row, before, wanted)
-        if "address" in wanted:
-            row.earlier_address = _earlier(row, before, through)
-        reasons = reasons or _faults(row, wanted, through)
+        reasons = [reason for key, value in changes.items() for reason in _apply_value(row, key, value)]
+        _forget_secrets(row, before, changes)
+        if "address" in changes:
+            row.earlier_address = _choose_earlier_address(row, before, through)
+        reasons = reasons or _list_conflicts(row, changes, through)
         try:
             capability_set(call, name=name)
         except Refusal as refusal:
-            reasons += [Reason("name", one.message, "name", hint=one.hint) for one in refusal.reasons]
+            reasons += [
+                Reason("name", problem.message, "name", hint=problem.hint) for problem in refusal.reasons
+            ]
         if reasons:
             detail = "; ".join(f"{reason.path}: {reason.message}" for reason in reasons)
             raise Refusal(
                 "invalid_settings", detail, status=422, hint=reasons[0].hint, reasons=tuple(reasons)
             )
-        if wanted:
+        if changes:
             row.save()
 
 
-def _take(row: SiteSettings, name: str, value: Value) -> list[Reason]:
+def _apply_value(row: SiteSettings, name: str, value: SettingValue) -> list[Reason]:
     """Put one value into the row, or return its fault."""
     setting = SETTINGS[name]
-    if from_environment(name):
+    if is_set_by_environment(name):
         variable = setting.variable
-        if setting.leader and from_environment(setting.leader):
+        if setting.leader and is_set_by_environment(setting.leader):
             variable = SETTINGS[setting.leader].variable
         hint = f"change it there, or remove {variable} and restart the site"
         return [Reason("environment", "the environment decides this setting", name, hint=hint)]
     if not isinstance(value, str):
         setattr(row, name, value)
         return []
-    most = getattr(SiteSettings._meta.get_field(name), "max_length", None) or SECRET_MAX
+    max_length = getattr(SiteSettings._meta.get_field(name), "max_length", None) or SECRET_MAX
     try:
-        text = checked(name, value if setting.secret else value.strip(), most)
+        text = validate_site_setting(name, value if setting.secret else value.strip(), max_length)
     except Refusal as refusal:
         return [Reason("value", refusal.detail, name, hint=refusal.hint)]
     if setting.secret:
@@ -83,31 +85,43 @@ def _take(row: SiteSettings, name: str, value: Value) -> list[Reason]:
     return []
 
 
-def _forget_secrets(row: SiteSettings, before: SiteSettings, wanted: Mapping[str, Value]) -> None:
+def _forget_secrets(row: SiteSettings, before: SiteSettings, changes: Mapping[str, SettingValue]) -> None:
     """Remove the secret of a server that was replaced. Otherwise the new server would learn it."""
-    for one in SETTINGS.values():
-        if one.secret and one.name not in wanted and getattr(row, one.leader) != getattr(before, one.leader):
-            setattr(row, one.name, None)
+    for setting in SETTINGS.values():
+        if (
+            setting.secret
+            and setting.name not in changes
+            and getattr(row, setting.leader) != getattr(before, setting.leader)
+        ):
+            setattr(row, setting.name, None)
 
 
-def _earlier(row: SiteSettings, before: SiteSettings, through: str | None) -> str:
+def _choose_earlier_address(row: SiteSettings, before: SiteSettings, through: str | None) -> str:
     """Return the stored address that has to stay open, because the caller uses it or may do so."""
-    others = [one for one in (before.address, before.earlier_address) if one and one != row.address]
+    others = [
+        address for address in (before.address, before.earlier_address) if address and address != row.address
+    ]
     if through is not None:
-        others = [one for one in others if extract_address_host(one) == split(through)[0]]
+        others = [
+            address for address in others if extract_address_host(address) == split_host_header(through)[0]
+        ]
     return others[0] if others else ""
 
 
-def _faults(row: SiteSettings, wanted: Mapping[str, Value], through: str | None) -> list[Reason]:
+def _list_conflicts(
+    row: SiteSettings, changes: Mapping[str, SettingValue], through: str | None
+) -> list[Reason]:
     """Return the faults that only show between several settings."""
-    found, values = [], Values(row)
-    if "login_issuer" in wanted and values.has("login_issuer") and not values.has("login_client_id"):
+    reasons, values = [], EffectiveSettings(row)
+    if "login_issuer" in changes and values.has("login_issuer") and not values.has("login_client_id"):
         hint = "give the one that the provider has registered for this site"
-        found.append(Reason("value", "a provider needs a client id", "login_client_id", hint=hint))
+        reasons.append(Reason("value", "a provider needs a client id", "login_client_id", hint=hint))
     own = [*settings.ALLOWED_HOSTS, *PublicNames(row.address, row.earlier_address).hosts]
-    if "apps_domain" in wanted and through and service_named(through, row.apps_domain, own):
-        said = f"{split(through)[0]}, where you reach the site, would become the name of a service"
-        found.append(
-            Reason("value", said, "apps_domain", hint="choose another domain, or set the address first")
+    if "apps_domain" in changes and through and find_service_name_in_host(through, row.apps_domain, own):
+        message = (
+            f"{split_host_header(through)[0]}, where you reach the site, would become the name of a service"
         )
-    return found
+        reasons.append(
+            Reason("value", message, "apps_domain", hint="choose another domain, or set the address first")
+        )
+    return reasons

@@ -12,12 +12,12 @@ from dmsweb.env import env_text
 from node.models import SiteSettings
 from node.site.selectors import load_site_settings
 
-Value = str | int | bool
+SettingValue = str | int | bool
 PURPOSE: Final = b"dms:site-setting:1"
 
 
 @dataclass(frozen=True, slots=True)
-class Setting:
+class SettingDefinition:
     """A setting. `name` is its field in `SiteSettings`, and `variable` overrides that field.
 
     `read_into`: the Django setting that has the variable's value. `leader`: the setting without which this one means
@@ -33,25 +33,33 @@ class Setting:
 
 
 SETTINGS: Final = {
-    one.name: one
-    for one in (
-        Setting("address", "DMS_PUBLIC_URL", "DMS_PUBLIC_URL"),
-        Setting("apps_domain", "DMS_APPS_DOMAIN", "DMS_APPS_DOMAIN"),
-        Setting("mail_host", "DMS_EMAIL_HOST", "EMAIL_HOST"),
-        Setting("mail_port", "DMS_EMAIL_PORT", "EMAIL_PORT", "mail_host"),
-        Setting("mail_tls", "DMS_EMAIL_TLS", "EMAIL_USE_TLS", "mail_host"),
-        Setting("mail_user", "DMS_EMAIL_USER", "EMAIL_HOST_USER", "mail_host"),
-        Setting("mail_password", "DMS_EMAIL_PASSWORD", "EMAIL_HOST_PASSWORD", "mail_host", secret=True),
-        Setting("mail_from", "DMS_EMAIL_FROM", "DEFAULT_FROM_EMAIL", "mail_host"),
-        Setting("apprise_schemes", "DMS_APPRISE_SCHEMES", "DMS_APPRISE_SCHEMES"),
-        Setting("login_issuer", "DMS_OIDC_ISSUER"),
-        Setting("login_name", "DMS_OIDC_NAME", leader="login_issuer", default="single sign-on"),
-        Setting("login_client_id", "DMS_OIDC_CLIENT_ID", leader="login_issuer"),
-        Setting("login_client_secret", "DMS_OIDC_CLIENT_SECRET", leader="login_issuer", secret=True),
-        Setting("login_scope", "DMS_OIDC_SCOPE", leader="login_issuer", default="openid profile email"),
-        Setting("login_groups", "DMS_OIDC_GROUPS", leader="login_issuer"),
-        Setting("login_groups_claim", "DMS_OIDC_GROUPS_CLAIM", leader="login_issuer", default="groups"),
-        Setting(
+    setting.name: setting
+    for setting in (
+        SettingDefinition("address", "DMS_PUBLIC_URL", "DMS_PUBLIC_URL"),
+        SettingDefinition("apps_domain", "DMS_APPS_DOMAIN", "DMS_APPS_DOMAIN"),
+        SettingDefinition("mail_host", "DMS_EMAIL_HOST", "EMAIL_HOST"),
+        SettingDefinition("mail_port", "DMS_EMAIL_PORT", "EMAIL_PORT", "mail_host"),
+        SettingDefinition("mail_tls", "DMS_EMAIL_TLS", "EMAIL_USE_TLS", "mail_host"),
+        SettingDefinition("mail_user", "DMS_EMAIL_USER", "EMAIL_HOST_USER", "mail_host"),
+        SettingDefinition(
+            "mail_password", "DMS_EMAIL_PASSWORD", "EMAIL_HOST_PASSWORD", "mail_host", secret=True
+        ),
+        SettingDefinition("mail_from", "DMS_EMAIL_FROM", "DEFAULT_FROM_EMAIL", "mail_host"),
+        SettingDefinition("apprise_schemes", "DMS_APPRISE_SCHEMES", "DMS_APPRISE_SCHEMES"),
+        SettingDefinition("login_issuer", "DMS_OIDC_ISSUER"),
+        SettingDefinition("login_name", "DMS_OIDC_NAME", leader="login_issuer", default="single sign-on"),
+        SettingDefinition("login_client_id", "DMS_OIDC_CLIENT_ID", leader="login_issuer"),
+        SettingDefinition(
+            "login_client_secret", "DMS_OIDC_CLIENT_SECRET", leader="login_issuer", secret=True
+        ),
+        SettingDefinition(
+            "login_scope", "DMS_OIDC_SCOPE", leader="login_issuer", default="openid profile email"
+        ),
+        SettingDefinition("login_groups", "DMS_OIDC_GROUPS", leader="login_issuer"),
+        SettingDefinition(
+            "login_groups_claim", "DMS_OIDC_GROUPS_CLAIM", leader="login_issuer", default="groups"
+        ),
+        SettingDefinition(
             "login_omits_empty_groups",
             "DMS_OIDC_OMITS_EMPTY_GROUPS",
             "OIDC_OMITS_EMPTY_GROUPS",
@@ -61,30 +69,32 @@ SETTINGS: Final = {
 }
 
 
-def from_environment(name: str) -> bool:
+def is_set_by_environment(name: str) -> bool:
     """Say whether the environment decides a setting."""
-    one = SETTINGS[name]
-    return bool(env_text(one.variable)) or (bool(one.leader) and from_environment(one.leader))
+    setting = SETTINGS[name]
+    return bool(env_text(setting.variable)) or (
+        bool(setting.leader) and is_set_by_environment(setting.leader)
+    )
 
 
-class Values:
+class EffectiveSettings:
     """The settings as they count at the moment when this object is made."""
 
     def __init__(self, row: SiteSettings | None = None) -> None:
         self.row = row or load_site_settings()
 
-    def __getitem__(self, name: str) -> Value:
+    def __getitem__(self, name: str) -> SettingValue:
         """Return the value of a setting; a secret in the clear."""
-        one = SETTINGS[name]
-        found: Value
-        if from_environment(name):
-            found = getattr(settings, one.read_into) if one.read_into else env_text(one.variable)
-        elif one.secret:
+        setting = SETTINGS[name]
+        value: SettingValue
+        if is_set_by_environment(name):
+            value = getattr(settings, setting.read_into) if setting.read_into else env_text(setting.variable)
+        elif setting.secret:
             sealed = getattr(self.row, name)
-            found = custody.unseal_secret(bytes(sealed), PURPOSE).decode() if sealed else ""
+            value = custody.unseal_secret(bytes(sealed), PURPOSE).decode() if sealed else ""
         else:
-            found = getattr(self.row, name)
-        return one.default if found == "" else found
+            value = getattr(self.row, name)
+        return setting.default if value == "" else value
 
     def text(self, name: str) -> str:
         """Return the value of a setting as a text."""
@@ -92,4 +102,4 @@ class Values:
 
     def has(self, name: str) -> bool:
         """Say whether a setting has a value, without opening a secret."""
-        return bool(self[name] if from_environment(name) else getattr(self.row, name))
+        return bool(self[name] if is_set_by_environment(name) else getattr(self.row, name))

@@ -25,7 +25,7 @@ SCHEME = b"bearer "
 
 
 @dataclass(frozen=True, slots=True)
-class Entrance:
+class UserAccess:
     """The identity that opened a connection, and its login or API token."""
 
     identity: Identity
@@ -33,13 +33,13 @@ class Entrance:
     token: str = ""
     session: str = ""
 
-    def refused(self) -> Refusal | None:
+    def find_refusal(self) -> Refusal | None:
         """Return the refusal for an access that has ended."""
-        if self.holds():
+        if self.is_valid():
             return None
         return Refusal("logged_out", "you have been logged out, or your token has ended", status=401)
 
-    def holds(self) -> bool:
+    def is_valid(self) -> bool:
         """Say whether the access is still valid: an active account, and a login or token that has not ended."""
         user = User.objects.filter(pk=self.user, is_active=True).first()
         if user is None:
@@ -50,47 +50,47 @@ class Entrance:
             return bool(ApiToken.objects.filter(lasting, pk=self.token, revoked_at=None).exists())
         store = import_module(settings.SESSION_ENGINE).SessionStore(self.session)
         # The hash includes the password, so a changed password ends every login.
-        kept = str(store.get(HASH_SESSION_KEY, ""))
-        return bool(constant_time_compare(kept, user.get_session_auth_hash()))
+        session_hash = str(store.get(HASH_SESSION_KEY, ""))
+        return bool(constant_time_compare(session_hash, user.get_session_auth_hash()))
 
 
 @dataclass(frozen=True, slots=True)
-class SiteEntrance:
+class PeerSiteAccess:
     """Another site, which got a ticket in answer to its signed message."""
 
     identity: Identity
     user: int = 0
 
-    def refused(self) -> Refusal | None:
+    def find_refusal(self) -> Refusal | None:
         """Return the refusal for a site that is blocked. A site has no login."""
-        words = describe_block(self.identity.did)
-        return Refusal("peer_blocked", words, status=403) if words else None
+        reason = describe_block(self.identity.did)
+        return Refusal("peer_blocked", reason, status=403) if reason else None
 
 
-def entrance_of(request: Any) -> Entrance:
+def get_request_access(request: Any) -> UserAccess:
     """Return the access of the caller of an HTTP request, who must be logged in."""
     identity = ensure_user_identity(request.user)
     if isinstance(token := getattr(request, "auth", None), ApiToken):
-        return Entrance(apply_api_scope(identity, token.scope), request.user.pk, token=token.pk)
-    return Entrance(identity, request.user.pk, session=request.session.session_key)
+        return UserAccess(apply_api_scope(identity, token.scope), request.user.pk, token=token.pk)
+    return UserAccess(identity, request.user.pk, session=request.session.session_key)
 
 
-def entrance(scope: Mapping[str, Any]) -> Entrance | None:
+def authenticate_socket(scope: Mapping[str, Any]) -> UserAccess | None:
     """Return the access of the client that opened the WebSocket, or None if it has neither login nor token."""
     for name, value in scope["headers"]:
         if name == b"authorization":
-            return _by_token(value)
+            return _authenticate_token(value)
     user, session = scope.get("user"), scope.get("session")
     if user is None or not user.is_authenticated or session is None or not session.session_key:
         return None
-    return Entrance(ensure_user_identity(user), user.pk, session=session.session_key)
+    return UserAccess(ensure_user_identity(user), user.pk, session=session.session_key)
 
 
-def _by_token(header: bytes) -> Entrance | None:
+def _authenticate_token(header: bytes) -> UserAccess | None:
     if header[: len(SCHEME)].lower() != SCHEME:
         return None
     try:
         user, row = BearerToken().authenticate_credentials(header[len(SCHEME) :].strip())
     except AuthenticationFailed:
         return None
-    return Entrance(apply_api_scope(ensure_user_identity(user), row.scope), user.pk, token=row.pk)
+    return UserAccess(apply_api_scope(ensure_user_identity(user), row.scope), user.pk, token=row.pk)

@@ -10,7 +10,7 @@ from redis.asyncio.connection import Connection, parse_url
 from redis.exceptions import ConnectionError as RedisConnectionError
 
 
-class NoticesLoss(Connection):
+class LossDetectingConnection(Connection):
     """A connection that ends when the kernel has given its socket up.
 
     redis-py takes the kernel's TimeoutError for the end of its own wait, and returns None at once, each time. The
@@ -20,9 +20,9 @@ class NoticesLoss(Connection):
     async def read_response(
         self, disable_decoding: bool = False, timeout: float | None = None, **options: Any
     ) -> Any:
-        began = time.monotonic()
+        started_at = time.monotonic()
         response = await super().read_response(disable_decoding, timeout, **options)
-        if response is None and timeout and time.monotonic() - began < timeout / 2:
+        if response is None and timeout and time.monotonic() - started_at < timeout / 2:
             await self.disconnect(nowait=True)
             raise RedisConnectionError("Redis has been silent for too long")
         return response
@@ -37,7 +37,9 @@ class ChannelLayer(RedisPubSubChannelLayer):  # type: ignore[misc]  # the librar
         assert isinstance(kind, type)
         if issubclass(kind, Connection):  # TCP, with or without TLS
             host["connection_class"] = (
-                NoticesLoss if kind is Connection else type("WithTls", (NoticesLoss, kind), {})
+                LossDetectingConnection
+                if kind is Connection
+                else type("WithTls", (LossDetectingConnection, kind), {})
             )
         # With this option redis-py also repeats a command once on a broken connection. Without it, the first WebSocket
         # after a restart of Redis fails.

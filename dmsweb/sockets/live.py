@@ -20,8 +20,8 @@ from deployments.billing.cost.services.contracts import LIVE as COSTS
 from deployments.lifecycle.array_selectors import arrays_visible_to
 from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP
 from deployments.selectors import visible_to
-from dmsweb.sockets.access import entrance
-from dmsweb.sockets.watch import Watched
+from dmsweb.sockets.access import authenticate_socket
+from dmsweb.sockets.watch import AccessWatchMixin
 from node.notice.selectors import format_notices_group
 from node.selectors import nodes_visible_to
 
@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 PAGES = SharedSupply("pages with live updates", "live_sockets_max", "too_many_pages", "close some of them")
 
 
-def allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
+def filter_allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
     """Return those of `groups` whose object `identity` may see.
 
     The number of queries does not depend on the number of groups.
@@ -57,7 +57,7 @@ def allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
     return [group for group in groups if group in allowed]
 
 
-class LiveConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
+class LiveConsumer(AccessWatchMixin, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
     """The socket that reports changes.
 
     It takes {"subscribe": [groups]}, answers {"subscribed", "refused"}, and sends
@@ -73,38 +73,38 @@ class LiveConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         """Accept people who are logged in; refuse others before the handshake ends."""
         self.groups_held: set[str] = set()
         self.holding = asyncio.Lock()
-        who = await database_sync_to_async(entrance)(self.scope)
-        if who is None:
+        access = await database_sync_to_async(authenticate_socket)(self.scope)
+        if access is None:
             await self.close()
             return
         try:
-            self.held.enter_context(await PAGES.ahold_slot((who.identity.pk,)))
+            self.held.enter_context(await PAGES.ahold_slot((access.identity.pk,)))
         except Refusal as refusal:
-            logger.warning("%s: %s", who.identity, refusal.detail)
+            logger.warning("%s: %s", access.identity, refusal.detail)
             await self.close()
             return
-        self.who = who
+        self.access = access
         await self.accept()
-        self.watch(who, self._look)
+        self.watch(access, self._recheck_access)
 
     async def receive_json(self, content: Any, **kwargs: Any) -> None:
         """Replace the subscriptions with those of the requested groups that the person may see."""
-        asked = content.get("subscribe") if isinstance(content, dict) else None
-        if not isinstance(asked, list) or len(asked) > NUMBERS.live_groups_max:
+        requested = content.get("subscribe") if isinstance(content, dict) else None
+        if not isinstance(requested, list) or len(requested) > NUMBERS.live_groups_max:
             await self.send_json(
                 {"error": f'send {{"subscribe": [at most {NUMBERS.live_groups_max} groups]}}'}
             )
             return
-        groups = list(dict.fromkeys(str(group)[:99] for group in asked))
+        groups = list(dict.fromkeys(str(group)[:99] for group in requested))
         async with self.holding:
-            allowed = await self._hold(groups)
+            allowed = await self._set_subscriptions(groups)
         await self.send_json(
             {"subscribed": allowed, "refused": [g for g in groups if g not in self.groups_held]}
         )
 
-    async def _hold(self, groups: list[str]) -> list[str]:
+    async def _set_subscriptions(self, groups: list[str]) -> list[str]:
         """Join those of the groups that the person may see, and leave all others."""
-        allowed: list[str] = await database_sync_to_async(allowed_groups)(self.who.identity, groups)
+        allowed: list[str] = await database_sync_to_async(filter_allowed_groups)(self.access.identity, groups)
         for group in self.groups_held - set(allowed):
             await self.channel_layer.group_discard(group, self.channel_name)
         for group in set(allowed) - self.groups_held:
@@ -112,12 +112,12 @@ class LiveConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         self.groups_held = set(allowed)
         return allowed
 
-    async def _look(self) -> Refusal | None:
+    async def _recheck_access(self) -> Refusal | None:
         """Check the login, and leave the groups that the person may no longer see."""
-        refusal: Refusal | None = await database_sync_to_async(self.who.refused)()
+        refusal: Refusal | None = await database_sync_to_async(self.access.find_refusal)()
         if refusal is None:
             async with self.holding:
-                await self._hold(sorted(self.groups_held))
+                await self._set_subscriptions(sorted(self.groups_held))
         return refusal
 
     async def live_changed(self, event: dict[str, Any]) -> None:

@@ -21,8 +21,8 @@ from deployments.access.logs.query import LogQuery, parse_log_query
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.lifecycle.allocation.logs import FOLLOWERS, build_log_access_check
 from deployments.selectors import find_instance_key
-from dmsweb.sockets.access import entrance
-from dmsweb.sockets.watch import Watched, look_at
+from dmsweb.sockets.access import authenticate_socket
+from dmsweb.sockets.watch import AccessWatchMixin, build_access_recheck
 
 logger = logging.getLogger(__name__)
 
@@ -34,7 +34,7 @@ REFUSED_BUSY = 4429
 _readers = ThreadPoolExecutor(NUMBERS.log_followers_max, thread_name_prefix="log-follower")
 
 
-def wanted(params: dict[str, str]) -> LogQuery:
+def parse_follow_query(params: dict[str, str]) -> LogQuery:
     """Return the query of a page: it follows the log, and begins with the last lines unless it names a time.
 
     Raises Refusal.
@@ -44,7 +44,7 @@ def wanted(params: dict[str, str]) -> LogQuery:
     return replace(query, follow=True, tail=tail)
 
 
-class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
+class LogConsumer(AccessWatchMixin, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
     """The socket that sends {"text"} as the log grows and {"end": true} at its end.
 
     `deployments.access.logs.query` describes the parameters of the address.
@@ -54,22 +54,27 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         """Accept the socket if the person may read the log of the allocation."""
         self.stopped = threading.Event()
         self.sender: asyncio.Task[None] | None = None
-        who = await database_sync_to_async(entrance)(self.scope)
-        asked = parse_qs(self.scope["query_string"].decode())
+        access = await database_sync_to_async(authenticate_socket)(self.scope)
+        params = parse_qs(self.scope["query_string"].decode())
         self.allocation = await database_sync_to_async(find_instance_key)(
             self.scope["url_route"]["kwargs"]["allocation"]
         )
         try:
-            self.query = wanted({name: values[0] for name, values in asked.items()})
+            self.query = parse_follow_query({name: values[0] for name, values in params.items()})
         except Refusal:
-            who = None
-        if who is None or await (look := look_at(who, build_log_access_check(self.allocation, self.query)))():
+            access = None
+        if (
+            access is None
+            or await (
+                recheck := build_access_recheck(access, build_log_access_check(self.allocation, self.query))
+            )()
+        ):
             await self.close()
             return
         await self.accept()
-        self.watch(who, look)
+        self.watch(access, recheck)
         try:
-            release = await FOLLOWERS.aacquire((who.identity.pk,))
+            release = await FOLLOWERS.aacquire((access.identity.pk,))
         except Refusal as refusal:
             await self.send_json({"end": True, "problem": refusal.detail_with_hint})
             await self.close(REFUSED_BUSY)
@@ -92,7 +97,7 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         try:
             more = True
             while more:
-                batch, more = await _batch(queue)
+                batch, more = await _collect_batch(queue)
                 if text := decoder.decode(batch, final=not more):
                     await self.send_json({"text": text})
             problem = await reading
@@ -144,7 +149,7 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         self.stop()
 
 
-async def _batch(queue: asyncio.Queue[bytes | None]) -> tuple[bytes, bool]:
+async def _collect_batch(queue: asyncio.Queue[bytes | None]) -> tuple[bytes, bool]:
     """Return the chunks that arrive within the time of one batch, and whether more may follow."""
     parts: list[bytes] = []
     size = 0

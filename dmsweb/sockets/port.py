@@ -22,8 +22,8 @@ from deployments.access.open.services import CONNECTIONS, PortTicket, find_port_
 from deployments.lifecycle.allocation.selectors import load_supply_holder
 from deployments.models import Allocation
 from dmsweb.proxy.meter import METER
-from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
-from dmsweb.sockets.watch import ACCESS_ENDED, Watched, look_at
+from dmsweb.sockets.access import PeerSiteAccess, UserAccess, authenticate_socket
+from dmsweb.sockets.watch import ACCESS_ENDED, AccessWatchMixin, build_access_recheck
 from workers.streams.connection.replicas import ReplicaConnector, connect_to_instance, get_service_port
 from workers.streams.connection.source import Connected, Factory
 from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
@@ -34,7 +34,7 @@ CLOSED = (1000, 1001)  # codes of a client that has closed the socket itself
 SCHEME = b"ticket "
 
 
-class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
+class PortConsumer(AccessWatchMixin, AsyncWebsocketConsumer):  # type: ignore[misc]
     """The socket of one connection. It closes when the connection, the login or the right ends."""
 
     lapsed = False
@@ -44,48 +44,50 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         self.carrying: asyncio.Task[None] | None = None
         self.messages: asyncio.Queue[bytes | str | int | None] = asyncio.Queue()
         try:
-            who = await database_sync_to_async(self.who_comes)()
+            access = await database_sync_to_async(self.authenticate)()
         except Refusal:
-            who = None
-        if who is None:
+            access = None
+        if access is None:
             await self.close()
             return
         await self.accept()
         with ExitStack() as held:
             try:
-                self.ticket = self.given_ticket()
-                if refusal := await look_at(who, partial(find_port_refusal, ticket=self.ticket))():
+                self.ticket = self.read_ticket()
+                if refusal := await build_access_recheck(
+                    access, partial(find_port_refusal, ticket=self.ticket)
+                )():
                     raise refusal
-                held.enter_context(await CONNECTIONS.ahold_slot(await self.holder()))
-                streams = await self._connected(who.identity.name)
+                held.enter_context(await CONNECTIONS.ahold_slot(await self.get_limit_holder()))
+                streams = await self._open_streams(access.identity.name)
             except Refusal as refusal:
                 await self.send(text_data=json.dumps({"error": refusal.to_problem()}))
                 await self.close(REFUSED)
                 return
-            self.watch(who, look_at(who, partial(find_port_refusal, ticket=self.ticket)))
+            self.watch(access, build_access_recheck(access, partial(find_port_refusal, ticket=self.ticket)))
             await self.send(text_data=json.dumps({"opened": {"window": NUMBERS.open_window_bytes}}))
             self.carrying = asyncio.create_task(self._carry(streams))
             kept = held.pop_all()
             self.carrying.add_done_callback(lambda _: kept.close())
 
-    async def holder(self) -> Holder:
+    async def get_limit_holder(self) -> Holder:
         """Return for whom the connection counts."""
         return (self.ticket.identity,)
 
-    def who_comes(self) -> Entrance | SiteEntrance | None:
+    def authenticate(self) -> UserAccess | PeerSiteAccess | None:
         """Return the access of the client that opened the socket."""
-        return entrance(self.scope)
+        return authenticate_socket(self.scope)
 
-    def given_ticket(self) -> PortTicket:
+    def read_ticket(self) -> PortTicket:
         """Return the ticket; Refusal if it is not valid."""
         return parse_port_ticket(self.scope["url_route"]["kwargs"]["ticket"])
 
-    async def _connected(self, person: str) -> StreamPair:
+    async def _open_streams(self, person: str) -> StreamPair:
         protocol = StreamPairProtocol()
-        transport, _ = await self.reach(lambda: protocol, person)
+        transport, _ = await self.connect_to_port(lambda: protocol, person)
         return protocol.build_streams(transport)
 
-    async def reach(self, factory: Factory, person: str) -> Connected:
+    async def connect_to_port(self, factory: Factory, person: str) -> Connected:
         """Connect to the instance that serves now. All connections of a ticket go to the same copy."""
         ticket = self.ticket
         rows = Allocation.objects.filter(pk=ticket.allocation).values_list("deployment_id", "name")
@@ -94,14 +96,18 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         if ticket.site or ticket.host:  # these have chosen their instance
             return await connect_to_instance(ticket.allocation, ticket.port, factory, ticket.host)
         port = get_service_port(self.deployment_id, ticket.service or name, ticket.port)
-        with closing(ReplicaConnector(port, preferred=name, visit=ticket.allocation, waker=person)) as way:
-            return await way.open(lambda copy: connect_to_instance(copy.key, ticket.port, factory))
+        with closing(
+            ReplicaConnector(port, preferred=name, visit=ticket.allocation, waker=person)
+        ) as connector:
+            return await connector.open(
+                lambda replica: connect_to_instance(replica.key, ticket.port, factory)
+            )
 
     async def _carry(self, allocation: StreamPair) -> None:
         """Copy between the socket and the allocation until the connection ends."""
         try:
             client = StreamPairProtocol()
-            transport = CarriedTransport(Messages(self), client, NUMBERS.open_window_bytes)
+            transport = CarriedTransport(ConsumerCarrier(self), client, NUMBERS.open_window_bytes)
             await splice(allocation, client.build_streams(transport))
         finally:
             allocation.writer.close()
@@ -123,7 +129,7 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         self.messages.put_nowait(None if code in CLOSED else code)
 
 
-class Messages:
+class ConsumerCarrier:
     """The `Carrier` of a consumer."""
 
     def __init__(self, consumer: PortConsumer) -> None:
@@ -154,20 +160,20 @@ class Messages:
 class SitePortConsumer(PortConsumer):
     """The socket of a connection that another site makes for one of its people. The ticket is its authentication."""
 
-    def who_comes(self) -> SiteEntrance | None:
+    def authenticate(self) -> PeerSiteAccess | None:
         """Return the site that got the ticket."""
-        ticket = self.given_ticket()
+        ticket = self.read_ticket()
         identity = Identity.objects.filter(pk=ticket.identity).first() if ticket.site else None
-        return SiteEntrance(identity) if identity is not None else None
+        return PeerSiteAccess(identity) if identity is not None else None
 
-    def given_ticket(self) -> PortTicket:
+    def read_ticket(self) -> PortTicket:
         """Return the ticket from the header, where no log shows it."""
-        found = dict(self.scope["headers"]).get(b"authorization", b"")
-        if found[: len(SCHEME)].lower() != SCHEME:
+        authorization = dict(self.scope["headers"]).get(b"authorization", b"")
+        if authorization[: len(SCHEME)].lower() != SCHEME:
             raise Refusal("ticket_spent", "there is no ticket", status=403)
-        return parse_port_ticket(found[len(SCHEME) :].decode("latin-1").strip())
+        return parse_port_ticket(authorization[len(SCHEME) :].decode("latin-1").strip())
 
-    async def holder(self) -> Holder:
+    async def get_limit_holder(self) -> Holder:
         """Return the site, and its person who has the job."""
-        found: Holder = await database_sync_to_async(load_supply_holder)(self.ticket.allocation)
-        return found
+        holder: Holder = await database_sync_to_async(load_supply_holder)(self.ticket.allocation)
+        return holder

@@ -47,8 +47,8 @@ from deployments.access.exec.ssh_logins import mark_command, remember_ssh_login
 from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedError, Terminal
 from deployments.entry.checks import find_exec_refusal, is_ssh_login_revoked
 from dmsweb.proxy.meter import METER
-from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
-from dmsweb.sockets.watch import look_at, watched
+from dmsweb.sockets.access import PeerSiteAccess, UserAccess, authenticate_socket
+from dmsweb.sockets.watch import build_access_recheck, cancel_when_access_ends
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -58,12 +58,12 @@ REFUSED = 4403
 _threads = ThreadPoolExecutor(NUMBERS.exec_sessions_max * 2 + 8, thread_name_prefix="terminal")
 
 
-async def in_thread(work: Callable[..., T], *arguments: Any) -> T:
+async def run_in_terminal_thread(work: Callable[..., T], *arguments: Any) -> T:
     """Run blocking work in a thread of the terminals' own pool."""
     return await asyncio.get_running_loop().run_in_executor(_threads, work, *arguments)
 
 
-def _alone(work: Callable[..., T], *arguments: Any) -> T:
+def _run_and_disconnect(work: Callable[..., T], *arguments: Any) -> T:
     """Run work that reads the database, and close the thread's connections afterwards."""
     try:
         return work(*arguments)
@@ -83,26 +83,30 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         self.inputs: asyncio.Queue[bytes | None] = asyncio.Queue()
         self.waiting = 0
         self.window = NUMBERS.exec_window_bytes
-        self.room = asyncio.Event()
+        self.input_drained = asyncio.Event()
         self.shown = asyncio.Event()
         self.bytes_in = self.bytes_out = self.bytes_shown = 0
-        asked = parse_qs(self.scope["query_string"].decode()).get("window", [""])[0]
-        self.out_window = max(int(asked), 4_096) if asked.isdecimal() and len(asked) < 12 else 0
-        who = await database_sync_to_async(self.who_comes)()
-        if who is None:
+        requested_window = parse_qs(self.scope["query_string"].decode()).get("window", [""])[0]
+        self.out_window = (
+            max(int(requested_window), 4_096)
+            if requested_window.isdecimal() and len(requested_window) < 12
+            else 0
+        )
+        access = await database_sync_to_async(self.authenticate)()
+        if access is None:
             await self.close()
             return
         await self.accept()
         try:
             ticket = self.scope["url_route"]["kwargs"]["ticket"]
-            self.session = await database_sync_to_async(open_exec_session)(ticket, who.identity)
+            self.session = await database_sync_to_async(open_exec_session)(ticket, access.identity)
         except Refusal as refusal:
             await self._refuse(refusal)
             return
         # This comes before the check, so that no revocation falls between the two.
-        self.ssh_login = await database_sync_to_async(remember_ssh_login)(self.session, who.identity)
-        self.look = look_at(who, partial(find_exec_refusal, session=self.session))
-        lost = await self.look()
+        self.ssh_login = await database_sync_to_async(remember_ssh_login)(self.session, access.identity)
+        self.recheck = build_access_recheck(access, partial(find_exec_refusal, session=self.session))
+        lost = await self.recheck()
         if lost is not None:
             await database_sync_to_async(close_exec_session)(
                 self.session, exit_code=None, reason=lost.code, bytes_in=0, bytes_out=0
@@ -110,23 +114,25 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await self._refuse(lost)
             return
         self.window = NUMBERS.files_window_bytes if self.session.files else self.window
-        self.running = asyncio.create_task(self._run(who))
+        self.running = asyncio.create_task(self._run(access))
 
-    def who_comes(self) -> Entrance | SiteEntrance | None:
+    def authenticate(self) -> UserAccess | PeerSiteAccess | None:
         """Return the access of the client that opened the socket."""
-        return entrance(self.scope)
+        return authenticate_socket(self.scope)
 
-    async def _run(self, who: Entrance | SiteEntrance) -> None:
+    async def _run(self, access: UserAccess | PeerSiteAccess) -> None:
         """Open the terminal, run the session, and always record how it ended."""
         code: int | None = None
         reason = "lost"
-        self._note_use()
+        self._record_use()
         try:
             terminal = await self._open()
-            async with watched(self.look, [who.user], NUMBERS.exec_recheck_s):
+            async with cancel_when_access_ends(self.recheck, [access.user], NUMBERS.exec_recheck_s):
                 code = await (self._carry_ssh(terminal) if self.ssh_login else self._carry(terminal))
             reason = ""
-            if code >= 128 and not await in_thread(_alone, self._runs):
+            if code >= 128 and not await run_in_terminal_thread(
+                _run_and_disconnect, self._is_allocation_running
+            ):
                 reason = "allocation_ended"
         except Refusal as refusal:
             reason = refusal.code
@@ -144,13 +150,15 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await asyncio.shield(self._finish(code, reason))
         if code is not None:
             with suppress(Exception):
-                await self._say({"exit": code, "reason": reason})
+                await self._send_json({"exit": code, "reason": reason})
                 await self.close(ENDED)
 
     async def _finish(self, code: int | None, reason: str) -> None:
         if self.terminal is not None:
             try:
-                await in_thread(_alone, self._close_terminal, self.terminal, code is None)
+                await run_in_terminal_thread(
+                    _run_and_disconnect, self._close_terminal, self.terminal, code is None
+                )
             except Exception as error:  # noqa: BLE001 - the end must be recorded even if the engine fails
                 logger.warning("closing the terminal of session %s: %s", self.session.pk, error)
         await database_sync_to_async(close_exec_session)(
@@ -168,7 +176,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         if source is None:
             raise Refusal("exec_unavailable", "this process cannot open terminals", status=503)
         session = self.session
-        begin = (
+        start = (
             partial(source.open_volume, session.volume_id)
             if session.volume_id
             else partial(source.open, session.allocation_id)
@@ -176,7 +184,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         command = build_session_command(session)
         if self.ssh_login:
             command = await database_sync_to_async(mark_command)(command, self.ssh_login)
-        opening = asyncio.ensure_future(in_thread(_alone, begin, command))
+        opening = asyncio.ensure_future(run_in_terminal_thread(_run_and_disconnect, start, command))
         try:
             terminal: Terminal = await asyncio.shield(opening)
             self.terminal = terminal
@@ -185,11 +193,11 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             with suppress(OpenFailedError):
                 self.terminal = await opening
             raise
-        self.moved = asyncio.get_running_loop().time()
+        self.active_at = asyncio.get_running_loop().time()
         if self.size is not None:
-            await in_thread(terminal.resize, *self.size)
-        await database_sync_to_async(self._seen)(terminal)
-        await self._say(
+            await run_in_terminal_thread(terminal.resize, *self.size)
+        await database_sync_to_async(self._record_heartbeat)(terminal)
+        await self._send_json(
             {
                 "started": {
                     "allocation": str(session.allocation or session.volume),
@@ -209,12 +217,12 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             raise
         if code >= 128:
             await self._require_not_stopped()
-            if not await in_thread(_alone, self._runs):
+            if not await run_in_terminal_thread(_run_and_disconnect, self._is_allocation_running):
                 raise AllocationEndedError
         return code
 
     async def _require_not_stopped(self) -> None:
-        if refusal := await self.look():
+        if refusal := await self.recheck():
             raise refusal
         if reason := await database_sync_to_async(find_stop_reason)(self.session):
             raise AllocationEndedError(reason)
@@ -223,7 +231,11 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         """Pass on input and output until the command ends; raise Refusal if something else ends the session."""
         tasks = [
             asyncio.create_task(work)
-            for work in (self._output(terminal), self._input(terminal), self._note(terminal))
+            for work in (
+                self._forward_output(terminal),
+                self._forward_input(terminal),
+                self._run_heartbeat(terminal),
+            )
         ]
         output = tasks[0]
         try:
@@ -234,60 +246,60 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             if tasks[2].done():
                 await tasks[2]
             await output
-            return await in_thread(terminal.wait)
+            return await run_in_terminal_thread(terminal.wait)
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _output(self, terminal: Terminal) -> None:
+    async def _forward_output(self, terminal: Terminal) -> None:
         stream = "stdout"
-        while (piece := await in_thread(terminal.read)) is not None:
+        while (piece := await run_in_terminal_thread(terminal.read)) is not None:
             name, chunk = piece
             if name != stream:
                 stream = name
-                await self._say({"stream": stream})
+                await self._send_json({"stream": stream})
             while self.out_window and self.bytes_out - self.bytes_shown > self.out_window:
                 self.shown.clear()
                 await self.shown.wait()
             await self.send(bytes_data=chunk)
             self.bytes_out += len(chunk)
             if not self.session.tty:  # a download is use, and a forgotten `top` is none
-                self._note_use()
-            self.moved = asyncio.get_running_loop().time()
+                self._record_use()
+            self.active_at = asyncio.get_running_loop().time()
 
-    async def _input(self, terminal: Terminal) -> None:
+    async def _forward_input(self, terminal: Terminal) -> None:
         while (chunk := await self.inputs.get()) is not None:
-            await in_thread(terminal.write, chunk)
+            await run_in_terminal_thread(terminal.write, chunk)
             self.waiting -= len(chunk)
             self.bytes_in += len(chunk)
             if chunk:  # an empty input keeps the session open, and lets the deployment sleep
-                self._note_use()
-            self.room.set()
-            self.moved = asyncio.get_running_loop().time()
-            await self._say({"taken": len(chunk)})
-        await in_thread(terminal.close_input)
+                self._record_use()
+            self.input_drained.set()
+            self.active_at = asyncio.get_running_loop().time()
+            await self._send_json({"taken": len(chunk)})
+        await run_in_terminal_thread(terminal.close_input)
 
-    async def _note(self, terminal: Terminal) -> None:
+    async def _run_heartbeat(self, terminal: Terminal) -> None:
         """Note every few seconds that the session is alive; raise Refusal when it has been idle for too long."""
         while True:
             await asyncio.sleep(NUMBERS.exec_recheck_s)
-            if asyncio.get_running_loop().time() - self.moved > NUMBERS.exec_idle_s:
+            if asyncio.get_running_loop().time() - self.active_at > NUMBERS.exec_idle_s:
                 raise Refusal(
                     "idle", f"there was no input or output for {NUMBERS.exec_idle_s:g} s", status=408
                 )
-            await database_sync_to_async(self._seen)(terminal)
+            await database_sync_to_async(self._record_heartbeat)(terminal)
 
-    def _note_use(self) -> None:
+    def _record_use(self) -> None:
         if key := self.session.allocation_id:
             METER.use(key.partition("_")[0])
 
-    def _seen(self, terminal: Terminal) -> None:
+    def _record_heartbeat(self, terminal: Terminal) -> None:
         record_exec_progress(
             self.session, bytes_in=self.bytes_in, bytes_out=self.bytes_out, handle=terminal.handle
         )
 
-    def _runs(self) -> bool:
+    def _is_allocation_running(self) -> bool:
         key = self.session.allocation_id
         return WORKER_INTERFACES.terminals is not None and (
             key is None or WORKER_INTERFACES.terminals.runs(key)
@@ -298,30 +310,30 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         if self.running is None or self.running.done():
             return
         if bytes_data is not None:
-            await self._take(bytes_data)
+            await self._queue_input(bytes_data)
             return
         try:
-            await self._instructed(json.loads(text_data or ""))
+            await self._handle_control(json.loads(text_data or ""))
         except (ValueError, TypeError, AttributeError) as error:
-            await self._say({"warning": f"not understood: {error}"})
+            await self._send_json({"warning": f"not understood: {error}"})
 
-    async def _take(self, data: bytes) -> None:
+    async def _queue_input(self, data: bytes) -> None:
         """Queue input. If a client sends more than the window, stop reading the socket for a limited time."""
         self.waiting += len(data)
         self.inputs.put_nowait(data)
         try:
             async with asyncio.timeout(NUMBERS.exec_input_stall_s):
-                while self.waiting > self.window + len(data) and not self._over():
-                    self.room.clear()
-                    await self.room.wait()
+                while self.waiting > self.window + len(data) and not self._has_ended():
+                    self.input_drained.clear()
+                    await self.input_drained.wait()
         except TimeoutError:
             text = f"more than {self.window} bytes of input are waiting, and the command reads none"
             await self._refuse(Refusal("input_stalled", text, status=429, hint="count the `taken` messages"))
 
-    def _over(self) -> bool:
+    def _has_ended(self) -> bool:
         return self.running is None or self.running.done()
 
-    async def _instructed(self, message: dict[str, Any]) -> None:
+    async def _handle_control(self, message: dict[str, Any]) -> None:
         if "eof" in message:
             self.inputs.put_nowait(None)
         elif "shown" in message:
@@ -333,24 +345,24 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
                 raise ValueError(f"a window of {rows} x {columns}")
             self.size = (rows, columns)
             if self.terminal is not None:
-                await in_thread(self.terminal.resize, rows, columns)
+                await run_in_terminal_thread(self.terminal.resize, rows, columns)
         elif "signal" in message:
             if self.terminal is not None:
-                await in_thread(self.terminal.signal, str(message["signal"]))
+                await run_in_terminal_thread(self.terminal.signal, str(message["signal"]))
         else:
             raise ValueError("expected resize, signal or eof")
 
-    async def _say(self, message: dict[str, Any]) -> None:
+    async def _send_json(self, message: dict[str, Any]) -> None:
         await self.send(text_data=json.dumps(message))
 
     async def _refuse(self, refusal: Refusal) -> None:
-        await self._say({"error": refusal.to_problem()})
+        await self._send_json({"error": refusal.to_problem()})
         await self.close(REFUSED)
 
     async def disconnect(self, code: int) -> None:
         """End the command when the client disconnects or the site stops."""
         self.close_code = code
-        self.room.set()
+        self.input_drained.set()
         if self.running is not None and not self.running.done():
             self.running.cancel()
             await asyncio.wait([self.running])
@@ -359,7 +371,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
 class SiteTerminalConsumer(TerminalConsumer):
     """The socket of a session that another site relays to one of its people. The ticket is its only authentication."""
 
-    def who_comes(self) -> Entrance | SiteEntrance | None:
+    def authenticate(self) -> UserAccess | PeerSiteAccess | None:
         """Return the site that got the ticket."""
         identity = find_ticket_site(self.scope["url_route"]["kwargs"]["ticket"])
-        return SiteEntrance(identity) if identity is not None else None
+        return PeerSiteAccess(identity) if identity is not None else None

@@ -16,12 +16,12 @@ from channels.routing import URLRouter
 from django.conf import settings
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.api.limits import Receive, Scope, Send, refuse
-from dmsweb.sockets.urls import of_sites
+from dmsweb.api.limits import Receive, Scope, Send, send_asgi_refusal
+from dmsweb.sockets.urls import peer_site_urlpatterns
 from workers.p2p.control import SOCKET, WEB_SOCKETS
 
 GRACE_S = 1
-_routes = URLRouter(of_sites)
+_routes = URLRouter(peer_site_urlpatterns)
 
 
 class _Server(uvicorn.Server):
@@ -35,13 +35,13 @@ async def _application(scope: Scope, receive: Receive, send: Send) -> None:
     if scope["type"] == "websocket":
         await _routes(scope, receive, send)
     else:
-        await refuse(send, Refusal("not_found", "a tunnel carries only WebSockets", status=404))
+        await send_asgi_refusal(send, Refusal("not_found", "a tunnel carries only WebSockets", status=404))
 
 
 @asynccontextmanager
-async def serving_tunnels() -> AsyncIterator[None]:
+async def serve_tunnels() -> AsyncIterator[None]:
     """Serve at a new socket while the block runs."""
-    path = settings.DMS_HOME.socket(SOCKET).with_name(WEB_SOCKETS.replace("*", secrets.token_hex(3)))
+    path = settings.DMS_HOME.get_socket_path(SOCKET).with_name(WEB_SOCKETS.replace("*", secrets.token_hex(3)))
     config = uvicorn.Config(
         _application, lifespan="off", log_config=None, proxy_headers=False, timeout_graceful_shutdown=GRACE_S
     )

@@ -13,7 +13,7 @@ from dmsweb.sockets.port import PortConsumer, SitePortConsumer
 from dmsweb.sockets.terminal import SiteTerminalConsumer, TerminalConsumer
 
 
-class NothingHere(AsyncWebsocketConsumer):  # type: ignore[misc]
+class NotFoundConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     """Refuses the handshake on all other addresses."""
 
     async def connect(self) -> None:
@@ -21,15 +21,15 @@ class NothingHere(AsyncWebsocketConsumer):  # type: ignore[misc]
 
 
 # Other sites open these, over HTTPS or through a tunnel.
-of_sites: list[Any] = [
+peer_site_urlpatterns: list[Any] = [
     path("ws/site/exec/<str:ticket>/", SiteTerminalConsumer.as_asgi()),
     path("ws/site/port/", SitePortConsumer.as_asgi()),
-    re_path(r"", NothingHere.as_asgi()),
+    re_path(r"", NotFoundConsumer.as_asgi()),
 ]
 websocket_urlpatterns: list[Any] = [
     path("ws/live/", LiveConsumer.as_asgi()),
     path("ws/logs/<path:allocation>/", LogConsumer.as_asgi()),
     path("ws/exec/<str:ticket>/", TerminalConsumer.as_asgi()),
     path("ws/port/<str:ticket>/", PortConsumer.as_asgi()),
-    *of_sites,
+    *peer_site_urlpatterns,
 ]

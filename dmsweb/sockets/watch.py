@@ -19,31 +19,33 @@ from django.db import DatabaseError
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.sharing.checks import AccessCheck
-from dmsweb.sockets.access import Entrance, SiteEntrance
+from dmsweb.sockets.access import PeerSiteAccess, UserAccess
 from node.pages.live import format_account_group
 
 logger = logging.getLogger(__name__)
 ACCESS_ENDED = 4401
 # Most connections end sooner, and then cost neither a check nor a subscription.
 SHORT_S = 0.25
-Look = Callable[[], Awaitable[Refusal | None]]
+AccessRecheck = Callable[[], Awaitable[Refusal | None]]
 
 
-class Lapsed(Refusal):
+class AccessEndedError(Refusal):
     """The right to a connection has ended while it was open."""
 
 
-def look_at(who: Entrance | SiteEntrance, check: AccessCheck) -> Look:
+def build_access_recheck(access: UserAccess | PeerSiteAccess, check: AccessCheck) -> AccessRecheck:
     """Return the look at a login and at what `check` asks of its identity."""
-    look: Look = database_sync_to_async(lambda: who.refused() or check(who.identity))
-    return look
+    recheck: AccessRecheck = database_sync_to_async(lambda: access.find_refusal() or check(access.identity))
+    return recheck
 
 
-async def lapse(look: Look, users: Iterable[int], every_s: float = 0.0) -> Refusal:
-    """Wait until `look` refuses, and return why. `users` are the accounts on which the right rests."""
+async def wait_for_access_end(recheck: AccessRecheck, users: Iterable[int], every_s: float = 0.0) -> Refusal:
+    """Wait until `recheck` refuses, and return why. `users` are the accounts on which the right rests."""
     await asyncio.sleep(SHORT_S)
     changed = asyncio.Event()
-    hearing = asyncio.create_task(_hear([format_account_group(user) for user in users if user], changed))
+    listener = asyncio.create_task(
+        _listen_for_changes([format_account_group(user) for user in users if user], changed)
+    )
     try:
         while True:
             with suppress(TimeoutError):
@@ -51,18 +53,18 @@ async def lapse(look: Look, users: Iterable[int], every_s: float = 0.0) -> Refus
                     await changed.wait()
             changed.clear()
             try:
-                if refusal := await look():
+                if refusal := await recheck():
                     return refusal
-            except DatabaseError as fault:
-                logger.warning("the right to a connection is checked later: %s", fault)
+            except DatabaseError as error:
+                logger.warning("the right to a connection is checked later: %s", error)
             except Exception:
                 logger.exception("the right to a connection cannot be checked")
                 return Refusal("check_failed", "the site cannot check your right any more", status=500)
     finally:
-        hearing.cancel()
+        listener.cancel()
 
 
-async def _hear(groups: list[str], changed: asyncio.Event) -> None:
+async def _listen_for_changes(groups: list[str], changed: asyncio.Event) -> None:
     """Set `changed` for each message to the groups, and once at first: a change may have come before."""
     layer = get_channel_layer()
     try:
@@ -76,17 +78,19 @@ async def _hear(groups: list[str], changed: asyncio.Event) -> None:
         finally:
             for group in groups:
                 await layer.group_discard(group, channel)
-    except Exception as fault:  # noqa: BLE001 - whatever the broker's client raises; the intervals remain
-        logger.warning("changes of accounts are noticed later: %s", fault)
+    except Exception as error:  # noqa: BLE001 - whatever the broker's client raises; the intervals remain
+        logger.warning("changes of accounts are noticed later: %s", error)
 
 
 @asynccontextmanager
-async def watched(look: Look, users: Iterable[int], every_s: float = 0.0) -> AsyncIterator[None]:
-    """Cancel the block and raise Lapsed when `look` refuses."""
+async def cancel_when_access_ends(
+    recheck: AccessRecheck, users: Iterable[int], every_s: float = 0.0
+) -> AsyncIterator[None]:
+    """Cancel the block and raise AccessEndedError when `recheck` refuses."""
     block = asyncio.timeout(None)
 
     async def watch() -> Refusal:
-        refusal = await lapse(look, users, every_s)
+        refusal = await wait_for_access_end(recheck, users, every_s)
         block.reschedule(0)
         return refusal
 
@@ -97,13 +101,15 @@ async def watched(look: Look, users: Iterable[int], every_s: float = 0.0) -> Asy
     except TimeoutError:
         if not block.expired():
             raise
-        why = watching.result()
-        raise Lapsed(why.code, why.detail, status=why.status, hint=why.hint, **why.members) from None
+        reason = watching.result()
+        raise AccessEndedError(
+            reason.code, reason.detail, status=reason.status, hint=reason.hint, **reason.members
+        ) from None
     finally:
         watching.cancel()
 
 
-class Watched:
+class AccessWatchMixin:
     """A mixin for consumers that closes the socket when its right ends.
 
     Consumers call `watch` after accepting and `unwatch` at the end.
@@ -112,9 +118,9 @@ class Watched:
     close: Any
     _watching: asyncio.Task[None] | None = None
 
-    def watch(self, who: Entrance | SiteEntrance, look: Look) -> None:
+    def watch(self, access: UserAccess | PeerSiteAccess, recheck: AccessRecheck) -> None:
         """Begin to check the right."""
-        self._watching = asyncio.create_task(self._close_at(look, who.user))
+        self._watching = asyncio.create_task(self._close_when_access_ends(recheck, access.user))
 
     def unwatch(self) -> None:
         """Stop checking."""
@@ -124,7 +130,7 @@ class Watched:
     def stop(self) -> None:
         """Stop the work of the socket. Closing comes later, because it waits for a client that does not read."""
 
-    async def _close_at(self, look: Look, user: int) -> None:
-        await lapse(look, [user])
+    async def _close_when_access_ends(self, recheck: AccessRecheck, user: int) -> None:
+        await wait_for_access_end(recheck, [user])
         self.stop()
         await self.close(ACCESS_ENDED)

@@ -18,25 +18,25 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from dmsweb.home import Home
-from dmsweb.launch.assets import assets
-from dmsweb.launch.environment import SetUpFault
+from dmsweb.launch.assets import update_static_assets
+from dmsweb.launch.environment import SetupError
 from dmsweb.testbed import cleanup, cluster, engine, network, peers, relay, release, requirements, site
-from dmsweb.testbed.rules.links import Links, pairs
-from dmsweb.testbed.rules.plan import Plan, SitePlan, network_free
-from dmsweb.testbed.shell import within
-from dmsweb.testbed.state import FILE, State, load
+from dmsweb.testbed.rules.links import LinkConditions, list_all_pairs
+from dmsweb.testbed.rules.plan import BedLayout, MachineLayout, choose_free_network
+from dmsweb.testbed.shell import build_netns_prefix
+from dmsweb.testbed.state import FILE, BedState, load
 
-LOOK_S = 0.05
+POLL_S = 0.05
 RELAY_SOCKET = "relay.sock"
 
 
-def up(
+def create_testbed(
     folder: Path,
     count: int,
     *,
     engines: bool,
     delay_ms: float,
-    say: Callable[[str], None],
+    report: Callable[[str], None],
     workers: int = 0,
     offered: bool = True,
     transport: str = "https",
@@ -45,15 +45,15 @@ def up(
     nats: Mapping[str, str] | None = None,
     lans: bool = False,
     hosts: int = 1,
-) -> State:
+) -> BedState:
     """Create a test-bed, and wait until all sites know each other; on a failure remove it and raise Refusal.
 
     `workers`: the number of worker nodes of the first site; they are onboarded if `offered`.
     `revision`: an earlier release, which the last `older` sites run.
     `transport`: https, libp2p or both. With libp2p each site joins only the first one, and the network announces them.
-    `nats`, `lans` and `hosts`: see `Plan`.
+    `nats`, `lans` and `hosts`: see `BedLayout`.
     """
-    requirements.check(engines=engines, workers=workers > 0, nats=bool(nats), hosts=hosts > 1)
+    requirements.require_prerequisites(engines=engines, workers=workers > 0, nats=bool(nats), hosts=hosts > 1)
     before = load(folder)
     if before is not None and before.ready:
         raise Refusal(
@@ -63,93 +63,102 @@ def up(
             status=409,
         )
     if _remove(folder):
-        say("removed the remains of an earlier start")
+        report("removed the remains of an earlier start")
     try:
-        assets(say)
-        plan = Plan(
-            folder, count, network_free(folder, network.taken()), workers, nats or {}, lans, host_count=hosts
+        update_static_assets(report)
+        plan = BedLayout(
+            folder,
+            count,
+            choose_free_network(folder, network.list_used_networks()),
+            workers,
+            nats or {},
+            lans,
+            host_count=hosts,
         )
-    except (SetUpFault, ValueError) as error:
+    except (SetupError, ValueError) as error:
         raise Refusal("testbed_failed", str(error), status=500) from None
-    state = State(plan, engines, transport=transport, older=older)
+    state = BedState(plan, engines, transport=transport, older=older)
     state.save()
     try:
         if older:
-            say(f"unpacking {revision}")
+            report(f"unpacking {revision}")
             release.unpack(revision, state.release)
-        state = _make(state, say, offered=offered)
+        state = _start_machines(state, report, offered=offered)
         state = replace(state, ready=True)
-        return change(state, Links().slowed(pairs(one.name for one in plan.sites), delay_ms))
+        return apply_links(
+            state,
+            LinkConditions().with_delay(list_all_pairs(machine.name for machine in plan.sites), delay_ms),
+        )
     except BaseException:
-        say("removing the unfinished test-bed")
+        report("removing the unfinished test-bed")
         _remove(folder)
         raise
 
 
-def _make(state: State, say: Callable[[str], None], *, offered: bool) -> State:
+def _start_machines(state: BedState, report: Callable[[str], None], *, offered: bool) -> BedState:
     plan = state.plan
     plan.run.mkdir(mode=0o700, exist_ok=True)
-    network.make(plan)
-    _relay_start(plan)
+    network.create(plan)
+    _start_relay(plan)
     if plan.hosts:
-        say("starting etcd and Patroni on the hosts")
+        report("starting etcd and Patroni on the hosts")
         cluster.create(plan)
-    say(f"starting {plan.count} sites on {plan.network}")
+    report(f"starting {plan.count} sites on {plan.network}")
     # One thread more than there are processors, because starts also wait for disks and each other.
     with ThreadPoolExecutor((os.cpu_count() or 1) + 1) as pool:
         first, *others = plan.sites
         if state.transport == "libp2p":
-            site_start(state, first)
-            state = replace(state, bootstrap=peers.multiaddr(first))
+            start_site(state, first)
+            state = replace(state, bootstrap=peers.wait_for_multiaddr(first))
             state.save()
-            say(f"{first.name} is ready: {state.bootstrap}")
+            report(f"{first.name} is ready: {state.bootstrap}")
         else:
             others.insert(0, first)
-        started = [pool.submit(site_start, state, one) for one in others]
-        for one, future in zip(others, started, strict=True):
+        started = [pool.submit(start_site, state, machine) for machine in others]
+        for machine, future in zip(others, started, strict=True):
             future.result()
-            say(f"{one.name} is ready: {one.url}")
+            report(f"{machine.name} is ready: {machine.url}")
         if state.transport == "libp2p":
-            say(f"joining them to {first.name} only; the network announces them to each other")
-            list(pool.map(lambda one: peers.join(first, one), others))
-            peers.found(plan.sites)
+            report(f"joining them to {first.name} only; the network announces them to each other")
+            list(pool.map(lambda machine: peers.join(first, machine), others))
+            peers.wait_for_discovery(plan.sites)
         else:
-            say("joining them to each other")
+            report("joining them to each other")
             peers.join_all(plan.sites, pool)
         list(pool.map(peers.onboard, plan.sites))
         # The first invitation of a host starts the site again, which would interrupt another machine's joining.
         each = map if plan.hosts else pool.map
-        for worker in each(lambda one: _worker_start(state, one, offered), plan.workers):
-            say(f"{worker.name} is a node of {plan.sites[0].name}")
+        for worker in each(lambda machine: _start_worker(state, machine, offered), plan.workers):
+            report(f"{worker.name} is a node of {plan.sites[0].name}")
     return state
 
 
-def site_start(state: State, one: SitePlan) -> None:
+def start_site(state: BedState, machine: MachineLayout) -> None:
     """Start a machine and its engine, with the transport and the release that it has in the test-bed."""
-    one.folder.mkdir(parents=True, exist_ok=True)
-    code = state.release if state.is_older(one) else None
-    way = site.network(state.transport, state.bootstrap)
-    site.start(one, engines=state.engines, plan=state.plan, more=way, code=code)
+    machine.folder.mkdir(parents=True, exist_ok=True)
+    code = state.release if state.is_older(machine) else None
+    transport_settings = site.build_transport_settings(state.transport, state.bootstrap)
+    site.start(machine, engines=state.engines, plan=state.plan, more=transport_settings, code=code)
 
 
-def _worker_start(state: State, one: SitePlan, offered: bool) -> SitePlan:
+def _start_worker(state: BedState, machine: MachineLayout, offered: bool) -> MachineLayout:
     host = state.plan.sites[0]
-    one.folder.mkdir(parents=True, exist_ok=True)
+    machine.folder.mkdir(parents=True, exist_ok=True)
     if state.engines:
-        engine.start(one)
-    peers.enlist(host, one, site.network(state.transport, state.bootstrap))
+        engine.start(machine)
+    peers.join_worker(host, machine, site.build_transport_settings(state.transport, state.bootstrap))
     if offered:
-        peers.onboard(one, host)
-    return one
+        peers.onboard(machine, host)
+    return machine
 
 
-def _relay_start(plan: Plan) -> None:
+def _start_relay(plan: BedLayout) -> None:
     """Start the relay and wait until it listens."""
     path = plan.run / RELAY_SOCKET
     command = [sys.executable, "-P", "-m", "dmsweb.testbed.relay", network.SLOW_INTERFACE, str(path)]
     with (plan.folder / f"{plan.prefix}relay.log").open("ab") as log:
         process = subprocess.Popen(
-            [*within(plan.hub), *command],
+            [*build_netns_prefix(plan.hub), *command],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
@@ -158,95 +167,97 @@ def _relay_start(plan: Plan) -> None:
     until = time.monotonic() + NUMBERS.testbed_end_timeout_s
     while True:
         try:
-            return relay.tell(path, {})
+            return relay.send_delays(path, {})
         except OSError:
             if process.poll() is not None or time.monotonic() > until:
                 raise Refusal(
                     "testbed_failed", f"the relay does not start: see {log.name}", status=500
                 ) from None
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
-def change(state: State, links: Links) -> State:
+def apply_links(state: BedState, links: LinkConditions) -> BedState:
     """Apply `links` to a test-bed, and save them."""
     plan = state.plan
-    addresses = {one.name: one.address for one in plan.machines}
+    addresses = {machine.name: machine.address for machine in plan.machines}
     delays = {
         f"{addresses[source]} {addresses[target]}": delay
-        for (one, other), delay in links.delays.items()
-        for source, target in ((one, other), (other, one))
+        for (first, second), delay in links.delays.items()
+        for source, target in ((first, second), (second, first))
     }
     path = plan.run / RELAY_SOCKET
     try:
-        relay.tell(path, delays)
+        relay.send_delays(path, delays)
     except OSError:
-        _relay_start(plan)
-        relay.tell(path, delays)
-    network.apply(plan, links)
-    return state.changed(links)
+        _start_relay(plan)
+        relay.send_delays(path, delays)
+    network.apply_link_rules(plan, links)
+    return state.save_with_links(links)
 
 
-def readdress(state: State, one: SitePlan) -> State:
+def readdress(state: BedState, machine: MachineLayout) -> BedState:
     """Give a site its other address, and start it there. Its engine and containers go on."""
-    if one.is_worker or site.shares(state.plan, one):
+    if machine.is_worker or site.has_worker_nodes(state.plan, machine):
         raise Refusal(
             "testbed_fixed",
-            f"{one.name} keeps its address, because worker nodes are set up with the addresses",
+            f"{machine.name} keeps its address, because worker nodes are set up with the addresses",
             hint="choose a site without worker nodes",
             status=409,
         )
-    site.kill(one)
-    state = change(replace(state, plan=network.readdress(state.plan, one)), state.links)
-    site_start(state, named(state, one.name))
+    site.kill(machine)
+    state = apply_links(replace(state, plan=network.readdress(state.plan, machine)), state.links)
+    start_site(state, get_machine(state, machine.name))
     return state
 
 
-def down(folder: Path) -> bool:
+def remove_testbed(folder: Path) -> bool:
     """Remove the test-bed in `folder`; return False if there was none.
 
     Other files in the folder stay.
     """
-    found = _remove(folder)
+    existed = _remove(folder)
     with suppress(OSError):
         folder.rmdir()
-    return found
+    return existed
 
 
 def _remove(folder: Path) -> bool:
-    plan = (load(folder) or State(Plan(folder, 0), False)).plan
-    namespaces, files = network.namespaces(plan), [*folder.glob(f"{plan.prefix}*"), *folder.glob(FILE)]
-    found = bool(namespaces or files or plan.run.exists())
-    cleanup.end(namespaces, rf"{plan.prefix}(?:site|host|worker)\d+")
+    plan = (load(folder) or BedState(BedLayout(folder, 0), False)).plan
+    namespaces, files = network.list_namespaces(plan), [*folder.glob(f"{plan.prefix}*"), *folder.glob(FILE)]
+    existed = bool(namespaces or files or plan.run.exists())
+    cleanup.kill_processes(namespaces, rf"{plan.prefix}(?:site|host|worker)\d+")
     network.remove(plan)
-    cleanup.cgroups_remove(plan.prefix)
+    cleanup.remove_cgroups(plan.prefix)
     for path in files:
         if path.is_dir():
-            _socket_folder_remove(Home(path / "home"))
+            _remove_socket_folder(Home(path / "home"))
             shutil.rmtree(path)
         else:
             path.unlink()
     shutil.rmtree(plan.run, ignore_errors=True)
-    return found
+    return existed
 
 
-def _socket_folder_remove(home: Home) -> None:
+def _remove_socket_folder(home: Home) -> None:
     """Remove the folder with the home's sockets, if it is outside of the home because of a long path."""
-    folder = home.socket("redis.sock").parent
+    folder = home.get_socket_path("redis.sock").parent
     if folder != home.path("run"):
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def document(state: State) -> dict[str, Any]:
+def document(state: BedState) -> dict[str, Any]:
     """Return the sites, the worker nodes of the first one, and the cut and slow links."""
     with ThreadPoolExecutor(8) as pool:
-        found = list(pool.map(lambda one: site.document(state.plan, one, state.engines), state.plan.machines))
-    sites, workers = found[: state.plan.count], found[state.plan.count :]
+        documents = list(
+            pool.map(lambda machine: site.document(state.plan, machine, state.engines), state.plan.machines)
+        )
+    sites, workers = documents[: state.plan.count], documents[state.plan.count :]
     return {"sites": sites, "workers": workers, "network": state.plan.network, **state.links.document()}
 
 
-def named(state: State, name: str) -> SitePlan:
+def get_machine(state: BedState, name: str) -> MachineLayout:
     """Return the site or worker node of that name; raise Refusal if there is none."""
-    for one in state.plan.machines:
-        if one.name == name:
-            return one
+    for machine in state.plan.machines:
+        if machine.name == name:
+            return machine
     raise not_found("site", name)

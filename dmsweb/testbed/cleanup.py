@@ -19,10 +19,10 @@ from capabilities.rules.refusal import Refusal
 
 PROCESSES = Path("/proc")
 CGROUPS = Path("/sys/fs/cgroup")
-LOOK_S = 0.05
+POLL_S = 0.05
 
 
-def members(namespaces: list[Path], folders: str) -> list[int]:
+def list_member_pids(namespaces: list[Path], folders: str) -> list[int]:
     """Return the pids in these network namespaces, and those whose own mounts contain a folder that matches `folders`.
 
     Names of namespaces match the same pattern, and every process of the machine sees their mounts. Therefore only a
@@ -30,48 +30,48 @@ def members(namespaces: list[Path], folders: str) -> list[int]:
     """
     inodes = {path.stat().st_ino for path in namespaces if path.exists()}
     below = re.compile(f"/{folders}/")
-    ours = _namespace(os.getpid(), "mnt")
-    found = []
+    ours = _read_namespace_inode(os.getpid(), "mnt")
+    pids = []
     for pid in (int(path.name) for path in PROCESSES.iterdir() if path.name.isdigit()):
         if pid == os.getpid():
             continue
         with suppress(OSError):
             if (
-                _namespace(pid, "net") in inodes
-                or _namespace(pid, "mnt") != ours
+                _read_namespace_inode(pid, "net") in inodes
+                or _read_namespace_inode(pid, "mnt") != ours
                 and below.search(Path(f"/proc/{pid}/mountinfo").read_text())
             ):
-                found.append(pid)
-    return found
+                pids.append(pid)
+    return pids
 
 
-def end(namespaces: list[Path], folders: str) -> int:
+def kill_processes(namespaces: list[Path], folders: str) -> int:
     """Kill these processes until none is left; return their number. Raises Refusal if one does not end."""
     until = time.monotonic() + NUMBERS.testbed_end_timeout_s
     ended: set[int] = set()
-    while found := members(namespaces, folders):
+    while pids := list_member_pids(namespaces, folders):
         if time.monotonic() > until:
-            raise Refusal("testbed_failed", f"processes {found} do not end", status=500)
-        for pid in found:
+            raise Refusal("testbed_failed", f"processes {pids} do not end", status=500)
+        for pid in pids:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        ended |= set(found)
-        time.sleep(LOOK_S)
+        ended |= set(pids)
+        time.sleep(POLL_S)
     return len(ended)
 
 
-def cgroups_remove(mark: str) -> None:
+def remove_cgroups(mark: str) -> None:
     """Remove the control groups that killed containers left; their names begin with `mark`."""
-    for top in _cgroups(mark):
+    for top in _iter_cgroups(mark):
         for folder, _, _ in os.walk(top, topdown=False):
             with suppress(OSError):
                 Path(folder).rmdir()
 
 
-def _cgroups(mark: str) -> Iterator[Path]:
+def _iter_cgroups(mark: str) -> Iterator[Path]:
     yield from CGROUPS.glob(f"{mark}*")
     yield from CGROUPS.glob(f"*/{mark}*")
 
 
-def _namespace(pid: int, kind: str) -> int:
+def _read_namespace_inode(pid: int, kind: str) -> int:
     return Path(f"/proc/{pid}/ns/{kind}").stat().st_ino

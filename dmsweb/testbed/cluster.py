@@ -16,47 +16,54 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import ROOT
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import write_private
-from dmsweb.launch.processes.logs import last_line
+from dmsweb.launch.processes.logs import read_last_log_line
 from dmsweb.testbed import database
-from dmsweb.testbed.rules.plan import DATABASE_PORT, Plan, SitePlan
-from dmsweb.testbed.shell import PATH, run, within
+from dmsweb.testbed.rules.plan import DATABASE_PORT, BedLayout, MachineLayout
+from dmsweb.testbed.shell import PATH, build_netns_prefix, run_program
 
 FILES = ROOT / "deploy" / "hosts"
-LOOK_S = 0.5
+POLL_S = 0.5
 
 
-def url(plan: Plan) -> str:
+def build_url(plan: BedLayout) -> str:
     """Return the address of the site's database, with all its servers."""
     servers = ",".join(f"{host.address}:{DATABASE_PORT}" for host in plan.hosts)
-    return f"postgresql://{database.USER}:{_password(plan)}@{servers}/{database.NAME}"
+    return f"postgresql://{database.USER}:{_ensure_password(plan)}@{servers}/{database.NAME}"
 
 
-def create(plan: Plan) -> None:
+def create(plan: BedLayout) -> None:
     """Start all members, and create the site's database as soon as a write is safe. Raises Refusal."""
     for host in plan.hosts:
         start(plan, host)
     # The rules of the cluster admit its superuser only from the hosts.
-    login = url(plan).replace(f"//{database.USER}:", "//postgres:").removesuffix(database.NAME)
-    psql = (*within(plan.hosts[0].netns), "psql", "-Atw", f"{login}postgres?target_session_attrs=read-write")
+    login = build_url(plan).replace(f"//{database.USER}:", "//postgres:").removesuffix(database.NAME)
+    psql = (
+        *build_netns_prefix(plan.hosts[0].netns),
+        "psql",
+        "-Atw",
+        f"{login}postgres?target_session_attrs=read-write",
+    )
     standbys = "SELECT count(*) = 2 AND bool_or(sync_state = 'sync') FROM pg_stat_replication"
     until = time.monotonic() + NUMBERS.ready_timeout_s + NUMBERS.testbed_database_timeout_s
     while subprocess.run([*psql, "-c", standbys], capture_output=True, check=False).stdout != b"t\n":
         if time.monotonic() > until:
-            why = last_line(_folder(plan.hosts[0]) / "patroni.log")
-            raise Refusal("testbed_failed", f"the database of the hosts does not start: {why}", status=500)
-        time.sleep(LOOK_S)
-    role = f"CREATE ROLE {database.USER} LOGIN PASSWORD '{_password(plan)}';"
-    run(*psql, stdin=f"{role} CREATE DATABASE {database.NAME} OWNER {database.USER};", called="psql")
+            reason = read_last_log_line(_get_folder(plan.hosts[0]) / "patroni.log")
+            raise Refusal("testbed_failed", f"the database of the hosts does not start: {reason}", status=500)
+        time.sleep(POLL_S)
+    role = f"CREATE ROLE {database.USER} LOGIN PASSWORD '{_ensure_password(plan)}';"
+    run_program(
+        *psql, stdin=f"{role} CREATE DATABASE {database.NAME} OWNER {database.USER};", display_name="psql"
+    )
 
 
-def start(plan: Plan, host: SitePlan) -> None:
+def start(plan: BedLayout, host: MachineLayout) -> None:
     """Start etcd and Patroni on a machine, unless they run."""
-    folder = _folder(host)
-    database.folder_make(folder)
+    folder = _get_folder(host)
+    database.create_owned_folder(folder)
     values = {
         "ADDRESS": host.address,
-        "CLUSTER_PASSWORD": _password(plan),
-        "POSTGRESQL_BIN": str(database.programs()),
+        "CLUSTER_PASSWORD": _ensure_password(plan),
+        "POSTGRESQL_BIN": str(database.find_program_folder()),
         **{name: member.address for name, member in zip(("ONE", "TWO", "THREE"), plan.hosts, strict=True)},
     }
     etcd, patroni = (
@@ -67,15 +74,26 @@ def start(plan: Plan, host: SitePlan) -> None:
     # All machines share one file system, so only the folders differ from those of a real host.
     _launch(host, ["etcd"], variables | {"ETCD_DATA_DIR": str(folder / "etcd")})
     own = {"PATRONI_POSTGRESQL_DATA_DIR": str(folder / "data"), "HOME": str(folder)}
-    _launch(host, [*database.as_its_user(), "patroni", str(folder / "patroni.yml")], own, name="patroni")
+    _launch(
+        host, [*database.build_setpriv_prefix(), "patroni", str(folder / "patroni.yml")], own, name="patroni"
+    )
 
 
-def _launch(host: SitePlan, command: Sequence[str], variables: Mapping[str, str], name: str = "etcd") -> None:
+def _launch(
+    host: MachineLayout, command: Sequence[str], variables: Mapping[str, str], name: str = "etcd"
+) -> None:
     """Start a program under a lock, with which a second start ends at once."""
-    folder = _folder(host)
+    folder = _get_folder(host)
     with (folder / f"{name}.log").open("ab") as log:
         subprocess.Popen(
-            [*within(host.netns), "flock", "--nonblock", "--close", str(folder / f"{name}.lock"), *command],
+            [
+                *build_netns_prefix(host.netns),
+                "flock",
+                "--nonblock",
+                "--close",
+                str(folder / f"{name}.lock"),
+                *command,
+            ],
             env={"PATH": PATH, "LC_ALL": "C.UTF-8", **variables},
             cwd="/",
             stdin=subprocess.DEVNULL,
@@ -85,11 +103,11 @@ def _launch(host: SitePlan, command: Sequence[str], variables: Mapping[str, str]
         )
 
 
-def _folder(host: SitePlan) -> Path:
+def _get_folder(host: MachineLayout) -> Path:
     return host.folder / "cluster"
 
 
-def _password(plan: Plan) -> str:
+def _ensure_password(plan: BedLayout) -> str:
     path = plan.folder / f"{plan.prefix}password"
     if not path.exists():
         write_private(path, secrets.token_hex(12))

@@ -23,38 +23,38 @@ from docker.errors import DockerException
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from dmsweb.launch.processes.logs import last_line
-from dmsweb.testbed.rules.plan import NETWORK_BITS, SitePlan
-from dmsweb.testbed.shell import PATH, within
+from dmsweb.launch.processes.logs import read_last_log_line
+from dmsweb.testbed.rules.plan import NETWORK_BITS, MachineLayout
+from dmsweb.testbed.shell import PATH, build_netns_prefix
 from workers.images import base as base_image
 
 NETWORK = re.compile(rb'\{"addrSpace":[^\x00]*?"scope":"\w+"\}')
 # The engine reads the addresses from this member. Under another name it is ignored, and the engine cleans the network
 # up. Both names have the same length because the file contains offsets.
-ASKED, UNASKED = b'"ipamV4Config"', b'"ipamV4Unread"'
+CONFIG_KEY, IGNORED_KEY = b'"ipamV4Config"', b'"ipamV4Unread"'
 
 
-def repaired(store: bytes) -> bytes:
+def repair_network_store(store: bytes) -> bytes:
     """Return the engine's file of networks, repaired if it contains half removed ones."""
 
-    def network(found: re.Match[bytes]) -> bytes:
-        text = found.group()
+    def network(match: re.Match[bytes]) -> bytes:
+        text = match.group()
         half_removed = b'"inDelete":true' in text and b'"ipamV4Info"' not in text
-        return text.replace(ASKED, UNASKED) if half_removed else text
+        return text.replace(CONFIG_KEY, IGNORED_KEY) if half_removed else text
 
     return NETWORK.sub(network, store)
 
 
-def networks_repair(data_root: Path) -> None:
+def repair_networks(data_root: Path) -> None:
     """Repair the stored networks of an engine that does not run."""
     file = data_root / "network" / "files" / "local-kv.db"
-    if file.exists() and (store := file.read_bytes()) != (better := repaired(store)):
+    if file.exists() and (store := file.read_bytes()) != (better := repair_network_store(store)):
         file.write_bytes(better)
 
 
 # After a kill, the first start may fail while waiting for containerd; the next one works.
 ATTEMPTS = 3
-LOOK_S = 0.1
+POLL_S = 0.1
 # In its own mount namespace, all mounts of an engine disappear when it ends. The same holds for the files of
 # containerd in /run/containerd, which is in memory there. The first argument is the machine's list of name servers.
 WITH_OWN_MOUNTS = (
@@ -70,44 +70,44 @@ WITH_OWN_MOUNTS = (
 )
 
 
-def program() -> str | None:
+def find_dockerd() -> str | None:
     """Return the path of dockerd, or None."""
     return shutil.which("dockerd", path=PATH)
 
 
-def cgroup(site: SitePlan) -> str:
+def get_cgroup_path(site: MachineLayout) -> str:
     """Return the control group of the site's containers."""
     return f"/{site.netns}"
 
 
-def start(site: SitePlan) -> None:
+def start(site: MachineLayout) -> None:
     """Start the engine of a site, wait until it answers, and load the base image. Raises Refusal."""
-    if answers(site):
+    if is_responding(site):
         return
     log = site.folder / "engine.log"
     for _ in range(ATTEMPTS):
-        process = _started(site, log)
+        process = _spawn_daemon(site, log)
         until = time.monotonic() + NUMBERS.testbed_engine_timeout_s
         while time.monotonic() < until and process.poll() is None:
-            if answers(site):
-                _give_image(site)
+            if is_responding(site):
+                _load_base_image(site)
                 return
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
         process.kill()
         process.wait()
-        networks_repair(site.folder / "engine")
+        repair_networks(site.folder / "engine")
     raise Refusal(
         "testbed_failed",
-        f"the Docker Engine of {site.name} does not start: {last_line(log)}",
+        f"the Docker Engine of {site.name} does not start: {read_last_log_line(log)}",
         hint="--no-docker creates a test-bed without engines",
         status=500,
     )
 
 
-def kill(site: SitePlan) -> None:
+def kill(site: MachineLayout) -> None:
     """Kill the engine's daemon and wait for its end. Its containers run until the next start of the engine."""
     file = site.run / "docker.pid"
-    _forget_dead(file, str(site.run / "docker.json"))
+    _remove_stale_pid_file(file, str(site.run / "docker.json"))
     if not file.exists():
         return
     os.kill(int(file.read_text()), signal.SIGKILL)
@@ -115,20 +115,20 @@ def kill(site: SitePlan) -> None:
     while file.exists():
         if time.monotonic() > until:
             raise Refusal("testbed_failed", f"the Docker Engine of {site.name} does not end", status=500)
-        time.sleep(LOOK_S)
-        _forget_dead(file, str(site.run / "docker.json"))
+        time.sleep(POLL_S)
+        _remove_stale_pid_file(file, str(site.run / "docker.json"))
 
 
-def answers(site: SitePlan) -> bool:
+def is_responding(site: MachineLayout) -> bool:
     """Say whether the engine answers."""
     try:
-        with _client(site) as client:
+        with _open_client(site) as client:
             return bool(client.ping())
     except DockerException:
         return False
 
 
-def _started(site: SitePlan, log: Path) -> subprocess.Popen[bytes]:
+def _spawn_daemon(site: MachineLayout, log: Path) -> subprocess.Popen[bytes]:
     site.run.mkdir(parents=True, exist_ok=True, mode=0o700)
     settings = {
         "data-root": str(site.folder / "engine"),
@@ -137,17 +137,17 @@ def _started(site: SitePlan, log: Path) -> subprocess.Popen[bytes]:
         "hosts": [f"unix://{site.socket}"],
         "bip": site.bridge,
         "default-address-pools": [{"base": site.pool, "size": NETWORK_BITS}],
-        "cgroup-parent": cgroup(site),
+        "cgroup-parent": get_cgroup_path(site),
         "exec-opts": ["native.cgroupdriver=cgroupfs"],
     }
     # The engine gets its own settings, because those of the machine may name other folders, sockets or a proxy.
     file = site.run / "docker.json"
     file.write_text(json.dumps(settings))
-    _forget_dead(site.run / "docker.pid", str(file))
-    through = (*within(site.netns), *WITH_OWN_MOUNTS, str(site.resolver_file))
+    _remove_stale_pid_file(site.run / "docker.pid", str(file))
+    through = (*build_netns_prefix(site.netns), *WITH_OWN_MOUNTS, str(site.resolver_file))
     with log.open("ab") as output:
         return subprocess.Popen(
-            [*through, program() or "dockerd", "--config-file", str(file)],
+            [*through, find_dockerd() or "dockerd", "--config-file", str(file)],
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -156,7 +156,7 @@ def _started(site: SitePlan, log: Path) -> subprocess.Popen[bytes]:
         )
 
 
-def _forget_dead(path: Path, settings: str) -> None:
+def _remove_stale_pid_file(path: Path, settings: str) -> None:
     """Remove the pid file of a killed engine. If another process has that pid now, no engine would start."""
     with suppress(OSError):
         command = Path("/proc", path.read_text().strip(), "cmdline")
@@ -164,9 +164,9 @@ def _forget_dead(path: Path, settings: str) -> None:
             path.unlink()
 
 
-def _give_image(site: SitePlan) -> None:
+def _load_base_image(site: MachineLayout) -> None:
     try:
-        with _client(site) as client:
+        with _open_client(site) as client:
             base_image.ensure_base_image(client, timeout_s=NUMBERS.testbed_engine_timeout_s)
     except DockerException as error:
         raise Refusal(
@@ -175,7 +175,7 @@ def _give_image(site: SitePlan) -> None:
 
 
 @contextmanager
-def _client(site: SitePlan) -> Iterator[APIClient]:
+def _open_client(site: MachineLayout) -> Iterator[APIClient]:
     client = APIClient(base_url=f"unix://{site.socket}", timeout=int(NUMBERS.docker_timeout_s))
     try:
         yield client

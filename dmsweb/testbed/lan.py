@@ -6,8 +6,8 @@ holds an address that stands for the internet.
 
 from __future__ import annotations
 
-from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, MACHINE, PORT, Plan, SitePlan
-from dmsweb.testbed.shell import ip, run, within
+from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, MACHINE, PORT, BedLayout, MachineLayout
+from dmsweb.testbed.shell import build_netns_prefix, run_ip_batch, run_program
 
 # This address is reserved for documentation, and is in no private range.
 INTERNET = "198.51.100.1"
@@ -15,34 +15,42 @@ INTERNET = "198.51.100.1"
 BEYOND = ("10.9.9.9", "100.64.9.9", "169.254.9.9")
 
 
-def make(plan: Plan) -> None:
+def connect_machines(plan: BedLayout) -> None:
     """Connect the machines to their local networks, whose namespaces exist."""
-    if plan.with_lan:
-        ip([f"addr add {INTERNET}/32 dev lo"], plan.hub)
-    for site in plan.with_lan:
-        ip([f"link add name lan netns {site.netns} type veth peer name lan netns {site.lan_netns}"])
-        ip([*_plugged(site, LAN_ROUTER), *(f"addr add {one}/32 dev lo" for one in BEYOND)], site.lan_netns)
+    if plan.lan_machines:
+        run_ip_batch([f"addr add {INTERNET}/32 dev lo"], plan.hub)
+    for site in plan.lan_machines:
+        run_ip_batch([f"link add name lan netns {site.netns} type veth peer name lan netns {site.lan_netns}"])
+        run_ip_batch(
+            [
+                *_build_link_commands(site, LAN_ROUTER),
+                *(f"addr add {address}/32 dev lo" for address in BEYOND),
+            ],
+            site.lan_netns,
+        )
         targets = ("default",) if site.nat else BEYOND
         routes = [f"route add {target} via {site.lan(LAN_ROUTER)}" for target in targets]
-        ip([*_plugged(site, LAN_MACHINE), *routes], site.netns)
+        run_ip_batch([*_build_link_commands(site, LAN_MACHINE), *routes], site.netns)
         site.folder.mkdir(parents=True, exist_ok=True)
         site.resolver_file.write_text(f"nameserver {site.lan(LAN_ROUTER)}\n")
         if site.nat:
-            ip([f"addr add {site.inner}/32 dev lo"], site.netns)
-            ip([f"route add {site.inner} via {site.lan(LAN_MACHINE)}"], site.lan_netns)
-            run(*within(site.lan_netns), "sh", "-ec", "\n".join(_translation(plan, site)))
+            run_ip_batch([f"addr add {site.inner}/32 dev lo"], site.netns)
+            run_ip_batch([f"route add {site.inner} via {site.lan(LAN_MACHINE)}"], site.lan_netns)
+            run_program(
+                *build_netns_prefix(site.lan_netns), "sh", "-ec", "\n".join(_build_nat_commands(plan, site))
+            )
 
 
-def _plugged(site: SitePlan, number: int) -> list[str]:
+def _build_link_commands(site: MachineLayout, number: int) -> list[str]:
     return [
         "link set lo up",
         f"addr add {site.lan(number)}/24 dev lan",
-        f"addr add {site.lan6(number)}/64 dev lan nodad",
+        f"addr add {site.get_lan_ipv6_address(number)}/64 dev lan nodad",
         "link set lan up",
     ]
 
 
-def _translation(plan: Plan, site: SitePlan) -> list[str]:
+def _build_nat_commands(plan: BedLayout, site: MachineLayout) -> list[str]:
     """Return the commands that make a home router. It lets in the site's own TCP port, and this machine."""
     ports = " --random-fully" if site.nat == "symmetric" else ""
     return [
@@ -51,6 +59,6 @@ def _translation(plan: Plan, site: SitePlan) -> list[str]:
         f"iptables -t nat -A PREROUTING -i eth0 -p tcp --dport {PORT} -j DNAT --to {site.inner}",
         "iptables -A INPUT -i eth0 -j DROP",
         "iptables -A FORWARD -i eth0 -m conntrack --ctstate ESTABLISHED,RELATED,DNAT -j ACCEPT",
-        f"iptables -A FORWARD -i eth0 -s {plan.host(MACHINE)} -d {site.inner} -j ACCEPT",
+        f"iptables -A FORWARD -i eth0 -s {plan.get_address(MACHINE)} -d {site.inner} -j ACCEPT",
         "iptables -A FORWARD -i eth0 -j DROP",
     ]

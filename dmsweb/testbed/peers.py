@@ -14,51 +14,51 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.client import Client
-from dmsweb.cli.node.hosts import leader_await
+from dmsweb.cli.node.hosts import wait_for_leader
 from dmsweb.home import Home
 from dmsweb.testbed import site as machine
-from dmsweb.testbed.rules.plan import SitePlan
-from dmsweb.testbed.shell import run, within
+from dmsweb.testbed.rules.plan import MachineLayout
+from dmsweb.testbed.shell import build_netns_prefix, run_program
 
 # The paths that each site may call at each other: the public ones, and those for bids and jobs.
 ALLOWED = ("/public", "/dms/deployment")
 MEMORY_DIVISOR = 4
-LOOK_S = 0.2
+POLL_S = 0.2
 
 
-def join_all(sites: tuple[SitePlan, ...], pool: Executor) -> None:
+def join_all(sites: tuple[MachineLayout, ...], pool: Executor) -> None:
     """Make all sites peers of each other."""
     list(pool.map(lambda both: join(*both), combinations(sites, 2)))
 
 
-def join(host: SitePlan, guest: SitePlan) -> None:
+def join(host: MachineLayout, guest: MachineLayout) -> None:
     """Let `guest` join `host`, with the same rights both ways."""
     rights = {"Can": list(ALLOWED), "Want": list(ALLOWED), "Note": guest.name}
-    link = _client(host).call("/dms/node/peers/invite", rights)["Link"]
-    _client(guest).call("/dms/node/peers/join", {"Link": link})
+    link = _connect(host).call("/dms/node/peers/invite", rights)["Link"]
+    _connect(guest).call("/dms/node/peers/join", {"Link": link})
 
 
-def multiaddr(site: SitePlan) -> str:
+def wait_for_multiaddr(site: MachineLayout) -> str:
     """Wait for the site's libp2p host and return its address; raise Refusal if it does not start."""
-    said: dict[str, Any] = {}
+    response: dict[str, Any] = {}
     until = time.monotonic() + NUMBERS.ready_timeout_s
     while time.monotonic() < until:
-        said = _client(site).call("/dms/node/peers/self", {})
-        if said["Network"]["addresses"]:
-            return str(said["Network"]["addresses"][0])
-        time.sleep(LOOK_S)
-    detail = f"the libp2p host of {site.name} does not start: {said['Network']['detail']}"
+        response = _connect(site).call("/dms/node/peers/self", {})
+        if response["Network"]["addresses"]:
+            return str(response["Network"]["addresses"][0])
+        time.sleep(POLL_S)
+    detail = f"the libp2p host of {site.name} does not start: {response['Network']['detail']}"
     raise Refusal("testbed_failed", detail, status=500)
 
 
-def found(sites: tuple[SitePlan, ...]) -> None:
+def wait_for_discovery(sites: tuple[MachineLayout, ...]) -> None:
     """Wait until all sites know each other; raise Refusal with the incomplete ones otherwise."""
     until = time.monotonic() + NUMBERS.ready_timeout_s
     while True:
         missing = [
-            f"{site.name} knows {len(known)} of {len(sites) - 1}"
+            f"{site.name} knows {len(reachable)} of {len(sites) - 1}"
             for site in sites
-            if len(known := _reached(site)) < len(sites) - 1
+            if len(reachable := _list_reachable_peers(site)) < len(sites) - 1
         ]
         if not missing:
             return
@@ -66,47 +66,47 @@ def found(sites: tuple[SitePlan, ...]) -> None:
             raise Refusal(
                 "testbed_failed", f"some sites have not found all others: {', '.join(missing)}", status=500
             )
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
-def _reached(site: SitePlan) -> list[str]:
-    peers = _client(site).call("/dms/node/peers/list", {})["Peers"]
+def _list_reachable_peers(site: MachineLayout) -> list[str]:
+    peers = _connect(site).call("/dms/node/peers/list", {})["Peers"]
     return [peer["did"] for peer in peers if peer["reach"] == "reachable" and peer["rtt_ms"] is not None]
 
 
-def enlist(host: SitePlan, worker: SitePlan, transport: Mapping[str, str]) -> None:
+def join_worker(host: MachineLayout, worker: MachineLayout, transport: Mapping[str, str]) -> None:
     """Make a machine a worker node of the host's site, with the command from an invitation."""
-    given = _client(host).call("/dms/node/workers/invite", {"Node": worker.name, "Host": worker.is_host})[
-        "Command"
-    ]
+    join_command = _connect(host).call(
+        "/dms/node/workers/invite", {"Node": worker.name, "Host": worker.is_host}
+    )["Command"]
     if worker.is_host:
-        leader_await(_client(host))
-    words = shlex.split(given)[1:]
-    command = (sys.executable, "-P", "-m", "dmsweb.cli", *words, "--detach")
-    run(
-        *within(worker.netns),
-        *machine.NAMED,
+        wait_for_leader(_connect(host))
+    arguments = shlex.split(join_command)[1:]
+    command = (sys.executable, "-P", "-m", "dmsweb.cli", *arguments, "--detach")
+    run_program(
+        *build_netns_prefix(worker.netns),
+        *machine.HOSTNAME_PREFIX,
         worker.name,
         *command,
-        environment={**machine.environment(worker), **transport},
-        called=f"{DMS} worker on {worker.name}",
+        environment={**machine.build_environment(worker), **transport},
+        display_name=f"{DMS} worker on {worker.name}",
     )
 
 
-def onboard(site: SitePlan, host: SitePlan | None = None) -> None:
+def onboard(site: MachineLayout, host: MachineLayout | None = None) -> None:
     """Onboard one core, a quarter of the memory and some disk of a machine. For a worker node, `host` is its site."""
-    client = _client(host or site)
-    which = {"Node": site.name} if host else {}
+    client = _connect(host or site)
+    node_field = {"Node": site.name} if host else {}
     until = time.monotonic() + NUMBERS.testbed_end_timeout_s
     while True:
-        spec = client.call("/dms/node/hardware/spec", which)
+        spec = client.call("/dms/node/hardware/spec", node_field)
         ram = int(spec["Resources"]["ram"]["size"]) // MEMORY_DIVISOR
         offer = {
             "cpu": {"cores": 1},
             "ram": {"size": f"{ram >> 20}MiB"},
             "disk": {"size": f"{NUMBERS.testbed_disk_bytes >> 20}MiB"},
         }
-        wanted = {"NoGPU": True, "Config": {"onboarded_resources": offer}} | which
+        wanted = {"NoGPU": True, "Config": {"onboarded_resources": offer}} | node_field
         try:
             client.call("/dms/node/onboarding/onboard", wanted)
             return
@@ -114,8 +114,8 @@ def onboard(site: SitePlan, host: SitePlan | None = None) -> None:
             # A worker measures its machine shortly after its start.
             if (ram and refusal.code != "not_measured") or time.monotonic() > until:
                 raise
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
-def _client(site: SitePlan) -> Client:
-    return Client.to(Home(site.home))
+def _connect(site: MachineLayout) -> Client:
+    return Client.connect(Home(site.home))

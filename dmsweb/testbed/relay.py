@@ -33,13 +33,14 @@ class Relay:
         self._waiting: list[tuple[float, int, bytes]] = []
         self._bytes = self._count = 0
 
-    def told(self, text: bytes) -> None:
+    def set_delays(self, text: bytes) -> None:
         """Set the delays from their JSON text."""
         self._delays = {
-            b"".join(map(socket.inet_aton, way.split())): ms / 1000 for way, ms in json.loads(text).items()
+            b"".join(map(socket.inet_aton, route.split())): ms / 1000
+            for route, ms in json.loads(text).items()
         }
 
-    def take(self) -> None:
+    def queue_incoming_packets(self) -> None:
         """Read at most one burst of packets, and queue each with its time."""
         for _ in range(BURST):
             try:
@@ -53,7 +54,7 @@ class Relay:
             self._bytes += len(packet)
             heapq.heappush(self._waiting, (due, self._count, packet))
 
-    def give(self) -> float | None:
+    def send_due_packets(self) -> float | None:
         """Send all packets that are due; return the seconds until the next one, or None."""
         while self._waiting:
             left = self._waiting[0][0] - time.monotonic()
@@ -68,14 +69,14 @@ class Relay:
         return None
 
 
-def opened(name: str) -> int:
+def open_tun_interface(name: str) -> int:
     """Return the descriptor of a TUN interface."""
     descriptor = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(descriptor, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TUN | IFF_NO_PI))
     return descriptor
 
 
-def tell(path: Path, delays: dict[str, float]) -> None:
+def send_delays(path: Path, delays: dict[str, float]) -> None:
     """Send the delays to the relay and wait for its answer; raise OSError if there is no relay."""
     with socket.socket(socket.AF_UNIX) as link:
         link.settimeout(NUMBERS.testbed_relay_timeout_s)
@@ -88,7 +89,7 @@ def tell(path: Path, delays: dict[str, float]) -> None:
 
 def serve(interface: str, path: Path) -> None:
     """Relay packets until the process is killed."""
-    descriptor = opened(interface)
+    descriptor = open_tun_interface(interface)
     relay = Relay(descriptor)
     path.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX) as listener, selectors.DefaultSelector() as ready:
@@ -97,14 +98,14 @@ def serve(interface: str, path: Path) -> None:
         for source in (descriptor, listener):
             ready.register(source, selectors.EVENT_READ)
         while True:
-            for key, _ in ready.select(relay.give()):
+            for key, _ in ready.select(relay.send_due_packets()):
                 if key.fileobj is listener:
-                    _answer(listener, relay)
+                    _handle_control_request(listener, relay)
                 else:
-                    relay.take()
+                    relay.queue_incoming_packets()
 
 
-def _answer(listener: socket.socket, relay: Relay) -> None:
+def _handle_control_request(listener: socket.socket, relay: Relay) -> None:
     link, _ = listener.accept()
     with link:
         link.settimeout(NUMBERS.testbed_relay_timeout_s)
@@ -112,7 +113,7 @@ def _answer(listener: socket.socket, relay: Relay) -> None:
             text = b""
             while chunk := link.recv(65_536):
                 text += chunk
-            relay.told(text)
+            relay.set_delays(text)
             link.sendall(b"ok")
         except (OSError, ValueError):
             return

@@ -30,7 +30,7 @@ def unpack(revision: str, folder: Path) -> None:
         archive = _run(
             ["git", "archive", "--format", "tar.gz", revision], ROOT, f"there is no release {revision}"
         )
-    _run(["tar", "-xz"], folder, "unpacking the release failed", given=archive)
+    _run(["tar", "-xz"], folder, "unpacking the release failed", stdin=archive)
     if not (folder / "manage.py").exists():
         (inner,) = folder.iterdir()  # some archives have everything in one folder
         for path in inner.iterdir():
@@ -42,17 +42,21 @@ def unpack(revision: str, folder: Path) -> None:
     _run([sys.executable, "-m", "compileall", "-q", "."], folder, "compiling it failed")
 
 
-def environment(folder: Path) -> dict[str, str]:
+def build_environment(folder: Path) -> dict[str, str]:
     """Return the settings with which a site's processes load the files in `folder` instead of this checkout."""
     return {"PYTHONPATH": str(folder)}
 
 
 def _run(
-    command: list[str], folder: Path, fault: str, more: Mapping[str, str] | None = None, given: bytes = b""
+    command: list[str],
+    folder: Path,
+    failure_message: str,
+    more: Mapping[str, str] | None = None,
+    stdin: bytes = b"",
 ) -> bytes:
-    values = {**os.environ, **environment(folder), **(more or {})}
-    done = subprocess.run(command, cwd=folder, env=values, input=given, capture_output=True, check=False)
-    if done.returncode:
-        said = done.stderr.decode(errors="replace").strip()[-500:]
-        raise Refusal("testbed_failed", f"{fault}: {said}", status=500)
-    return done.stdout
+    values = {**os.environ, **build_environment(folder), **(more or {})}
+    completed = subprocess.run(command, cwd=folder, env=values, input=stdin, capture_output=True, check=False)
+    if completed.returncode:
+        stderr = completed.stderr.decode(errors="replace").strip()[-500:]
+        raise Refusal("testbed_failed", f"{failure_message}: {stderr}", status=500)
+    return completed.stdout

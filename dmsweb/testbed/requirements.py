@@ -14,10 +14,12 @@ from dmsweb.testbed.shell import PATH
 PROGRAMS = {"ip": "iproute2", "nsenter": "util-linux", "unshare": "util-linux"}
 
 
-def check(*, engines: bool, workers: bool = False, nats: bool = False, hosts: bool = False) -> None:
+def require_prerequisites(
+    *, engines: bool, workers: bool = False, nats: bool = False, hosts: bool = False
+) -> None:
     """Raise Refusal with everything that is missing."""
-    reasons = [*_missing(engines, nats), *(_missing_for_workers() if workers or hosts else ())]
-    reasons += _missing_for_hosts() if hosts else ()
+    reasons = [*_list_missing(engines, nats), *(_list_missing_for_workers() if workers or hosts else ())]
+    reasons += _list_missing_for_hosts() if hosts else ()
     if reasons:
         raise Refusal(
             "testbed_needs",
@@ -28,39 +30,39 @@ def check(*, engines: bool, workers: bool = False, nats: bool = False, hosts: bo
         )
 
 
-def _missing(engines: bool, nats: bool) -> list[Reason]:
-    found = []
+def _list_missing(engines: bool, nats: bool) -> list[Reason]:
+    reasons = []
     if os.getuid() != 0:
-        found.append(
+        reasons.append(
             Reason("root", "network namespaces need root", hint=f"run it as root: sudo {DMS} testbed up ..")
         )
     for name, package in PROGRAMS.items():
         if not shutil.which(name, path=PATH):
-            found.append(Reason(name, f"{name} is not installed", hint=f"apt-get install {package}"))
+            reasons.append(Reason(name, f"{name} is not installed", hint=f"apt-get install {package}"))
     if not Path("/dev/net/tun").exists():
-        found.append(
+        reasons.append(
             Reason(
                 "tun", "/dev/net/tun is missing", hint="modprobe tun; a container needs --device /dev/net/tun"
             )
         )
-    if engines and not engine.program():
+    if engines and not engine.find_dockerd():
         hint = "apt-get install docker.io iptables, or --no-docker for sites without containers"
-        found.append(Reason("dockerd", "dockerd is not installed", hint=hint))
+        reasons.append(Reason("dockerd", "dockerd is not installed", hint=hint))
     elif (engines or nats) and not shutil.which("iptables", path=PATH):
-        found.append(Reason("iptables", "iptables is not installed", hint="apt-get install iptables"))
-    return found
+        reasons.append(Reason("iptables", "iptables is not installed", hint="apt-get install iptables"))
+    return reasons
 
 
-def _missing_for_workers() -> list[Reason]:
-    found = []
-    if database.programs() is None:
-        found.append(Reason("postgres", "PostgreSQL is not installed", hint="apt-get install postgresql"))
+def _list_missing_for_workers() -> list[Reason]:
+    reasons = []
+    if database.find_program_folder() is None:
+        reasons.append(Reason("postgres", "PostgreSQL is not installed", hint="apt-get install postgresql"))
     if not shutil.which("setpriv", path=PATH):
-        found.append(Reason("setpriv", "setpriv is not installed", hint="apt-get install util-linux"))
-    return found
+        reasons.append(Reason("setpriv", "setpriv is not installed", hint="apt-get install util-linux"))
+    return reasons
 
 
-def _missing_for_hosts() -> list[Reason]:
+def _list_missing_for_hosts() -> list[Reason]:
     hint = "apt-get install patroni python3-etcd etcd-server"
     names = (name for name in ("patroni", "etcd") if not shutil.which(name, path=PATH))
     reasons = [Reason(name, f"{name} is not installed", hint=hint) for name in names]

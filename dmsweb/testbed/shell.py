@@ -12,34 +12,37 @@ from capabilities.rules.refusal import Refusal
 PATH = f"{os.environ.get('PATH', '')}:/usr/local/sbin:/usr/sbin:/sbin"
 
 
-def run(
-    *command: str, stdin: str | None = None, environment: Mapping[str, str] = os.environ, called: str = ""
+def run_program(
+    *command: str,
+    stdin: str | None = None,
+    environment: Mapping[str, str] = os.environ,
+    display_name: str = "",
 ) -> str:
     """Run a program and return its output; raise Refusal with its error message if it fails.
 
-    The refusal shows `called` instead of the command if that has secret arguments.
+    The refusal shows `display_name` instead of the command if that has secret arguments.
     """
-    done = subprocess.run(
+    completed = subprocess.run(
         command, input=stdin, capture_output=True, text=True, check=False, env={**environment, "PATH": PATH}
     )
-    if done.returncode:
-        words = (done.stderr or done.stdout).strip().splitlines()
+    if completed.returncode:
+        output_lines = (completed.stderr or completed.stdout).strip().splitlines()
         raise Refusal(
             "testbed_failed",
-            f"{called or ' '.join(command)}: {'; '.join(words[-3:]) or f'exit code {done.returncode}'}",
+            f"{display_name or ' '.join(command)}: {'; '.join(output_lines[-3:]) or f'exit code {completed.returncode}'}",
             status=500,
         )
-    return done.stdout
+    return completed.stdout
 
 
-def ip(lines: Iterable[str], netns: str = "") -> None:
+def run_ip_batch(lines: Iterable[str], netns: str = "") -> None:
     """Run commands of `ip` in one process, in the namespace `netns` if it is given."""
     text = "\n".join(lines)
     if text:
-        run("ip", *(("-n", netns) if netns else ()), "-batch", "-", stdin=f"{text}\n")
+        run_program("ip", *(("-n", netns) if netns else ()), "-batch", "-", stdin=f"{text}\n")
 
 
-def within(netns: str) -> Sequence[str]:
+def build_netns_prefix(netns: str) -> Sequence[str]:
     """Return the prefix that runs a command in a network namespace.
 
     `ip netns exec` would hide the mounts of control groups, without which no engine starts.

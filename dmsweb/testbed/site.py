@@ -15,11 +15,11 @@ from dmsweb.home import Home
 from dmsweb.launch import control
 from dmsweb.launch.processes import table
 from dmsweb.testbed import cleanup, cluster, database, engine, release
-from dmsweb.testbed.network import NAMESPACES, forget
-from dmsweb.testbed.rules.plan import BROKER_PORT, PORT, Plan, SitePlan
-from dmsweb.testbed.shell import PATH, within
+from dmsweb.testbed.network import NAMESPACES, reset_bridges_and_firewall
+from dmsweb.testbed.rules.plan import BROKER_PORT, PORT, BedLayout, MachineLayout
+from dmsweb.testbed.shell import PATH, build_netns_prefix
 
-LOOK_S = 0.05
+POLL_S = 0.05
 # Variables of another site (database, broker, address, keys) that the sites of a test-bed must not inherit.
 NOT_INHERITED = (
     *(
@@ -36,21 +36,21 @@ NOT_INHERITED = (
     "DMS_FIREWALL",  # each machine has a namespace of its own, in which rules do no harm
 )
 # Each machine gets its own host name, which is also the name of its node.
-NAMED = ("unshare", "--uts", "--", "sh", "-c", 'echo "$0" >/proc/sys/kernel/hostname && exec "$@"')
+HOSTNAME_PREFIX = ("unshare", "--uts", "--", "sh", "-c", 'echo "$0" >/proc/sys/kernel/hostname && exec "$@"')
 
 
-def shares(plan: Plan, site: SitePlan) -> bool:
+def has_worker_nodes(plan: BedLayout, site: MachineLayout) -> bool:
     """Say whether the site has worker nodes, and therefore shares its database and broker."""
     return bool(plan.workers) and site == plan.sites[0]
 
 
-def shared(plan: Plan, site: SitePlan) -> dict[str, str]:
+def build_shared_settings(plan: BedLayout, site: MachineLayout) -> dict[str, str]:
     """Return the settings with which a site shares its database and broker with worker nodes."""
-    url = cluster.url(plan) if site.is_host else database.url(site)
+    url = cluster.build_url(plan) if site.is_host else database.build_url(site)
     return {"DATABASE_URL": url, "DMS_BROKER_LISTEN": f"{site.address}:{BROKER_PORT}"}
 
 
-def network(transport: str, bootstrap: str) -> dict[str, str]:
+def build_transport_settings(transport: str, bootstrap: str) -> dict[str, str]:
     """Return the settings of a site's transport. `bootstrap` is the address of the first site."""
     if transport == "https":
         return {"DMS_P2P": "off"}
@@ -60,7 +60,7 @@ def network(transport: str, bootstrap: str) -> dict[str, str]:
     return {"DMS_P2P": "on", "DMS_P2P_MDNS": "off", "DMS_ADVERTISE": "none", "DMS_P2P_BOOTSTRAP": bootstrap}
 
 
-def environment(site: SitePlan) -> dict[str, str]:
+def build_environment(site: MachineLayout) -> dict[str, str]:
     """Return the environment of the site's processes: that of this process, without the variables of other sites."""
     kept = {name: value for name, value in os.environ.items() if name not in NOT_INHERITED}
     return {
@@ -75,11 +75,11 @@ def environment(site: SitePlan) -> dict[str, str]:
 
 
 def start(
-    site: SitePlan,
+    site: MachineLayout,
     *,
     engines: bool,
     more: Mapping[str, str] | None = None,
-    plan: Plan | None = None,
+    plan: BedLayout | None = None,
     code: Path | None = None,
 ) -> None:
     """Start the engine and the site of a machine, and wait until the site is ready. Raises Refusal with the fault.
@@ -90,23 +90,23 @@ def start(
     if engines:
         engine.start(site)
     behind = {"DMS_ADVERTISE": site.url, "DMS_ALLOWED_HOSTS": site.address} if site.nat else {}
-    values = {**environment(site), **behind, **(more or {})}
+    values = {**build_environment(site), **behind, **(more or {})}
     if plan is not None and site.is_host:
         cluster.start(plan, site)
-    elif plan is not None and shares(plan, site):
+    elif plan is not None and has_worker_nodes(plan, site):
         database.start(site)
-    if plan is not None and shares(plan, site):
-        values |= shared(plan, site)
+    if plan is not None and has_worker_nodes(plan, site):
+        values |= build_shared_settings(plan, site)
     home = Home(site.home)
-    if table.running_pid(home) is not None:
+    if table.find_supervisor_pid(home) is not None:
         return
-    through = (*within(site.netns), *NAMED, site.name)
+    through = (*build_netns_prefix(site.netns), *HOSTNAME_PREFIX, site.name)
     if code is not None:
-        values |= release.environment(code)
+        values |= release.build_environment(code)
         # Celery looks for modules in the current folder first.
         through = (*through, "env", "--chdir", str(code))
     if site.is_worker:
-        started = control.supervise(
+        started = control.spawn_supervisor(
             home,
             "dmsweb.launch.worker",
             ("--node", site.name),
@@ -117,51 +117,53 @@ def start(
     else:
         started = control.start(home, site.bind, PORT, detach=True, through=through, environment=values)
     try:
-        for report in started.reports(NUMBERS.ready_timeout_s):
+        for report in started.iter_reports(NUMBERS.ready_timeout_s):
             if "ready" in report:
                 return
             if "fault" in report:
-                raise _failed(site, report["fault"], report.get("hint", ""))
-        raise _failed(site, "its supervisor ended", f"see {site.home / 'log' / 'supervisor.log'}")
+                raise _build_start_refusal(site, report["fault"], report.get("hint", ""))
+        raise _build_start_refusal(
+            site, "its supervisor ended", f"see {site.home / 'log' / 'supervisor.log'}"
+        )
     finally:
         os.close(started.reader)
 
 
-def kill(site: SitePlan) -> None:
+def kill(site: MachineLayout) -> None:
     """Kill all processes of the site's software. Its engine, containers and sandboxes continue."""
     home = Home(site.home)
-    pid = table.running_pid(home)
+    pid = table.find_supervisor_pid(home)
     if pid and pid > 0:
         os.kill(pid, signal.SIGKILL)
-    # The kernel ends the children of a dead supervisor. `end_leftovers` kills any that remain.
+    # The kernel ends the children of a dead supervisor. `kill_leftover_processes` kills any that remain.
     until = time.monotonic() + NUMBERS.testbed_end_timeout_s
-    while table.running_pid(home) is not None or table.end_leftovers(home):
+    while table.find_supervisor_pid(home) is not None or table.kill_leftover_processes(home):
         if time.monotonic() > until:
             raise Refusal("testbed_failed", f"{site.name} does not end", status=500)
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
-def kill_machine(site: SitePlan) -> None:
+def kill_machine(site: MachineLayout) -> None:
     """Kill all processes of a machine, including its engine and containers, as a power failure does.
 
     Files stay, except those in /run, which every restart of a machine clears. Old pid files could name other processes.
     Bridges and firewall rules are lost, too.
     """
     kill(site)
-    cleanup.end([NAMESPACES / site.netns], site.netns)
+    cleanup.kill_processes([NAMESPACES / site.netns], site.netns)
     shutil.rmtree(site.run, ignore_errors=True)
-    forget(site)
+    reset_bridges_and_firewall(site)
 
 
-def document(plan: Plan, site: SitePlan, engines: bool) -> dict[str, object]:
+def document(plan: BedLayout, site: MachineLayout, engines: bool) -> dict[str, object]:
     """Return the addresses, token and state of the site for people and programs."""
-    status = control.status(Home(site.home))
+    status = control.read_site_status(Home(site.home))
     token = site.home / "secrets" / "cli-token"
     return {
         "name": site.name,
         "home": str(site.home),
         "url": "" if site.is_worker and not site.is_host else site.url,
-        "environment": shared(plan, site) if shares(plan, site) else {},
+        "environment": build_shared_settings(plan, site) if has_worker_nodes(plan, site) else {},
         "netns": site.netns,
         "token": token.read_text().strip() if token.exists() else "",
         "address": site.address,
@@ -170,9 +172,9 @@ def document(plan: Plan, site: SitePlan, engines: bool) -> dict[str, object]:
         "did": status["did"],
         "state": "ready" if status["ready"] else "starting" if status["running"] else "down",
         "docker": f"unix://{site.socket}" if engines else "",
-        "engine": engines and engine.answers(site),
+        "engine": engines and engine.is_responding(site),
     }
 
 
-def _failed(site: SitePlan, detail: str, hint: str) -> Refusal:
+def _build_start_refusal(site: MachineLayout, detail: str, hint: str) -> Refusal:
     return Refusal("testbed_failed", f"{site.name} does not start: {detail}", hint=hint, status=500)

@@ -18,20 +18,20 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
 from dmsweb.launch.processes.table import read_json, write_json
-from dmsweb.testbed.rules.links import Links
-from dmsweb.testbed.rules.plan import Plan, SitePlan
+from dmsweb.testbed.rules.links import LinkConditions
+from dmsweb.testbed.rules.plan import BedLayout, MachineLayout
 
 FILE = "testbed.json"
-LOOK_S = 0.1
+POLL_S = 0.1
 
 
 @dataclass(frozen=True, slots=True)
-class State:
+class BedState:
     """A test-bed. `ready` is True once its start has succeeded."""
 
-    plan: Plan
+    plan: BedLayout
     engines: bool
-    links: Links = field(default_factory=Links)
+    links: LinkConditions = field(default_factory=LinkConditions)
     ready: bool = False
     # The transport between the sites. With libp2p, the others only get the address of the first one (`bootstrap`).
     transport: str = "https"
@@ -44,9 +44,9 @@ class State:
         """The folder with the files of the earlier release."""
         return self.plan.folder / f"{self.plan.prefix}release"
 
-    def is_older(self, one: SitePlan) -> bool:
+    def is_older(self, machine: MachineLayout) -> bool:
         """Say whether a machine runs the earlier release."""
-        return one in self.plan.sites[self.plan.count - self.older :]
+        return machine in self.plan.sites[self.plan.count - self.older :]
 
     def save(self) -> None:
         """Write the record."""
@@ -67,25 +67,25 @@ class State:
         }
         write_json(self.plan.folder / FILE, document)
 
-    def changed(self, links: Links) -> State:
+    def save_with_links(self, links: LinkConditions) -> BedState:
         """Save the state with other links, and return it."""
         state = replace(self, links=links)
         state.save()
         return state
 
 
-def folder_of(home: Home) -> Path:
+def get_testbed_folder(home: Home) -> Path:
     """Return the folder of the test-bed: DMS_TESTBED, or a folder in the home."""
-    named = os.environ.get("DMS_TESTBED")
-    return Path(named).expanduser().absolute() if named else home.path("testbed")
+    configured = os.environ.get("DMS_TESTBED")
+    return Path(configured).expanduser().absolute() if configured else home.path("testbed")
 
 
-def load(folder: Path) -> State | None:
+def load(folder: Path) -> BedState | None:
     """Return the test-bed in `folder`, or None."""
     document = read_json(folder / FILE)
     if not document:
         return None
-    plan = Plan(
+    plan = BedLayout(
         folder,
         int(document["count"]),
         str(document["network"]),
@@ -95,10 +95,10 @@ def load(folder: Path) -> State | None:
         frozenset(document.get("moved", ())),
         int(document.get("hosts", 1)),
     )
-    return State(
+    return BedState(
         plan,
         bool(document["engines"]),
-        Links.of(document),
+        LinkConditions.from_document(document),
         bool(document["ready"]),
         str(document.get("transport", "https")),
         str(document.get("bootstrap", "")),
@@ -106,7 +106,7 @@ def load(folder: Path) -> State | None:
     )
 
 
-def loaded(folder: Path) -> State:
+def require_running_testbed(folder: Path) -> BedState:
     """Return the running test-bed in `folder`; raise Refusal if there is none."""
     state = load(folder)
     if state is None:
@@ -124,7 +124,7 @@ def loaded(folder: Path) -> State:
 
 
 @contextmanager
-def locked(folder: Path) -> Iterator[None]:
+def lock_testbed(folder: Path) -> Iterator[None]:
     """Lock the test-bed for the block, and create its folder if needed. Raises Refusal if others hold the lock."""
     until = time.monotonic() + NUMBERS.testbed_lock_timeout_s
     while True:
@@ -143,4 +143,4 @@ def locked(folder: Path) -> Iterator[None]:
                 ) from None
         finally:
             os.close(descriptor)
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)

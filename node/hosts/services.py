@@ -44,7 +44,7 @@ def register_host(node: Node, *, url: str, address: str, now: datetime) -> None:
 
 
 def _hash_shared_secrets() -> str:
-    secrets = " ".join(settings.DMS_HOME.secret(name) for name in SHARED_SECRETS)
+    secrets = " ".join(settings.DMS_HOME.get_or_create_secret(name) for name in SHARED_SECRETS)
     return hashlib.sha256(f"dms:hosts:1 {secrets}".encode()).hexdigest()
 
 

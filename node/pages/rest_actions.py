@@ -123,13 +123,13 @@ class Verbs(viewsets.GenericViewSet[Any]):
         """Return the members that name the row of the address."""
         return {self.addressed[0]: self.key}
 
-    def identify_created_row(self, members: RequestFields, result: RequestFields) -> tuple[object, bool]:
+    def identify_created_row(self, fields: RequestFields, result: RequestFields) -> tuple[object, bool]:
         """Return the key of the row that `create` has written, and whether the row is new."""
         raise NotImplementedError
 
-    def list_behavior_calls(self, members: RequestFields) -> Iterable[tuple[str, RequestFields]]:
+    def list_behavior_calls(self, fields: RequestFields) -> Iterable[tuple[str, RequestFields]]:
         """Return the behaviors that the request needs, each with its members."""
-        return [(self.verbs[self.action].path, members)]
+        return [(self.verbs[self.action].path, fields)]
 
     def list_api_forms(self, request: Request) -> Iterator[ApiForm]:
         """Yield the verbs of this address and the actions of its row, as far as the caller holds their capabilities."""

@@ -80,7 +80,7 @@ def workers_invite(call: Call, request: WorkerInviteRequest) -> WorkerInviteResp
     row, link, warnings = invite_worker_node(call, name=request.node, lifetime=lifetime, host=request.host)
     name = f" --node {request.node}" if request.node else ""
     # Where the site is a service, its further machines become services, too. They have only a checkout so far.
-    command = "sudo ./dms install" if settings.DMS_HOME.of_service else f"{DMS} worker"
+    command = "sudo ./dms install" if settings.DMS_HOME.is_service_home else f"{DMS} worker"
     return WorkerInviteResponse(
         id=row.pk,
         command=f"{command}{name} --join '{link.text()}'",

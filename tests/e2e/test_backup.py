@@ -18,7 +18,7 @@ import pytest
 from capabilities.rules.version import get_release_version
 from dmsweb.backup import archive
 from dmsweb.home import Home
-from dmsweb.setup.certificate import certificate_ensure
+from dmsweb.setup.certificate import ensure_certificate
 from dmsweb.site.behaviors import SET
 from tests.e2e.working import (
     IMAGE,
@@ -106,8 +106,8 @@ def test_a_restored_site_opens_the_secrets_of_its_stored_settings(tmp_path: Path
         site.cli("restore", str(file))
         # No behavior returns a secret, so a process of the restored home opens them.
         script = (
-            "import json; from dmsweb.site.values import Values; "
-            f"print(json.dumps({{name: Values()[name] for name in {list(stored)}}}))"
+            "import json; from dmsweb.site.values import EffectiveSettings; "
+            f"print(json.dumps({{name: EffectiveSettings()[name] for name in {list(stored)}}}))"
         )
         command = [sys.executable, str(ROOT / "manage.py"), "shell", "--no-imports", "-c", script]
         environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
@@ -131,7 +131,7 @@ def named(name: str, left_out: list[dict[str, Any]]) -> bool:
 def use(site: Site, folder: Path) -> str:
     """Leave in the home what people leave there; return a deployment with a log and results."""
     onboard_when_free(site)
-    certificate_ensure(Home(site.home))
+    ensure_certificate(Home(site.home))
     (folder / "disk.raw").write_bytes(os.urandom(3 << 20))
     site.cli("vm", "image", "add", "tiny", str(folder / "disk.raw"))
     for name in (
@@ -194,11 +194,13 @@ def test_a_backup_of_format_1_restores_and_its_vm_images_are_not_listed_as_whole
         site.cli("vm", "image", "add", "tiny", str(tmp_path / "disk.raw"))
         site.cli("backup", str(file))
         with file.open("rb") as source:
-            manifest = archive.read(source, folder)
+            manifest = archive.read_backup_archive(source, folder)
         del manifest["left_out"], manifest["logs"]
         files = {name: folder / name for name in manifest["files"] if not name.startswith("work/")}
         with old.open("wb") as out:
-            archive.write(out, manifest | {"format": 1, "files": archive.entries(files)}, files)
+            archive.write_backup_archive(
+                out, manifest | {"format": 1, "files": archive.compute_file_checksums(files)}, files
+            )
         lose(site)
         printed = site.cli("restore", str(old)).stdout
         assert all(word in printed for word in ("VM image admin/tiny", "templates", "volumes"))
@@ -318,11 +320,11 @@ def from_the_future(file: Path, target: Path) -> None:
     folder = target.with_suffix(".files")
     folder.mkdir()
     with file.open("rb") as source:
-        manifest = archive.read(source, folder)
+        manifest = archive.read_backup_archive(source, folder)
     manifest["migrations"]["default"].append("node.9999_from_the_future")
     manifest["version"] = "0.9.3"
     with target.open("wb") as out:
-        archive.write(out, manifest, {name: folder / name for name in manifest["files"]})
+        archive.write_backup_archive(out, manifest, {name: folder / name for name in manifest["files"]})
 
 
 def test_nothing_starts_on_a_volume_whose_files_the_backup_lacks(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ import pytest
 from redis import Redis
 
 from dmsweb.home import Home
-from dmsweb.launch.broker import broker_url
+from dmsweb.launch.broker import build_embedded_broker_url
 from node.periodic.lease import KEY
 from tests.e2e.working import column, process
 from tests.support.services import wait_for
@@ -37,7 +37,7 @@ def environment_of(site: Site) -> dict[str, str]:
 
 def sender(site: Site) -> int:
     """Return the pid of the beat that has the lease, or 0."""
-    with Redis.from_url(broker_url(Home(site.home))) as client:
+    with Redis.from_url(build_embedded_broker_url(Home(site.home))) as client:
         return int((client.get(KEY) or b"process 0").split()[1])
 
 

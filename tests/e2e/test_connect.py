@@ -17,7 +17,7 @@ from playwright.sync_api import expect
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.subnet.clients.rules import CLIENT, NETWORK
-from dmsweb.testbed.shell import ip, run
+from dmsweb.testbed.shell import run_ip_batch, run_program
 from tests.e2e.browser import chromium, open_tab, visitor
 from tests.support.namespaces import Namespace
 from tests.support.require import require
@@ -40,17 +40,17 @@ def bed() -> Iterator[Bed]:
 def laptop(bed: Bed) -> Iterator[Namespace]:
     """A further computer behind the second site's router."""
     router, own = Namespace(f"{bed.sites[1].netns}-lan"), Namespace(f"{bed.sites[1].netns}-laptop")
-    run("ip", "netns", "add", own.name)
+    run_program("ip", "netns", "add", own.name)
     try:
-        ip([f"link add name wlan netns {own.name} type veth peer name wlan netns {router.name}"])
-        ip(["addr add 192.168.250.1/24 dev wlan", "link set wlan up"], router.name)
-        ip(
+        run_ip_batch([f"link add name wlan netns {own.name} type veth peer name wlan netns {router.name}"])
+        run_ip_batch(["addr add 192.168.250.1/24 dev wlan", "link set wlan up"], router.name)
+        run_ip_batch(
             ["addr add 192.168.250.2/24 dev wlan", "link set wlan up", "route add default via 192.168.250.1"],
             own.name,
         )
         yield own
     finally:
-        run("ip", "netns", "delete", own.name)
+        run_program("ip", "netns", "delete", own.name)
 
 
 def page_server(word: str) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from dmsweb.launch.bytecode import ROOMS
+from dmsweb.launch.bytecode import PACKAGES
 from tests.e2e.working import deploy, ensemble, reached
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
@@ -135,7 +135,7 @@ def test_a_daily_verb_loads_only_the_libraries_that_it_needs(
     assert done.returncode == 0, done.stderr
     modules = done.stdout.decode().splitlines()[-1].split()
     packages = {name.partition(".")[0] for name in modules}
-    assert packages - {*sys.stdlib_module_names, *ROOMS, *OPTIONAL} == {"click", "urllib3", *libraries}
+    assert packages - {*sys.stdlib_module_names, *PACKAGES, *OPTIONAL} == {"click", "urllib3", *libraries}
     assert ("asyncio" in packages) == ("websockets" in libraries)
 
 

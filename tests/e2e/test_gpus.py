@@ -11,7 +11,7 @@ from pathlib import Path
 import docker
 import pytest
 
-from dmsweb.launch.doctor.containers import engine_socket
+from dmsweb.launch.doctor.containers import resolve_engine_socket
 from dmsweb.testbed import release
 from tests.integration.test_containers_upgraded import run_release
 from tests.launcher.newer.running import ENGINE_VARIABLE
@@ -37,7 +37,7 @@ def simulation(tmp_path_factory):
     if not USES_CDI:
         yield machine
         return
-    file = Path(engine_socket()).with_name("run") / "cdi/simulated.json"
+    file = Path(resolve_engine_socket()).with_name("run") / "cdi/simulated.json"
     machine.write_cdi_file(file)
     with closing(docker.from_env()) as client:
         wait_for(lambda: traits(client).list_nvidia_cdi_names(), what="the engine's look at the CDI file")

@@ -12,7 +12,7 @@ import docker
 import pytest
 
 from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, PORT
-from dmsweb.testbed.state import loaded
+from dmsweb.testbed.state import require_running_testbed
 from tests.integration.test_across import WEB, deploy, peer_of, shut, status, written
 from tests.support.namespaces import MOCK_PORT, Mock, Namespace
 from tests.support.remains import remains
@@ -65,7 +65,7 @@ class Lent:
 def lent() -> Iterator[Lent]:
     require("nft")
     with made("--nodes", "2", "--lans") as bed, ExitStack() as stack:
-        plan = loaded(bed.folder).plan
+        plan = require_running_testbed(bed.folder).plan
         machine = plan.sites[1]
         stack.enter_context(name_server(machine))
         stack.enter_context(Namespace(plan.hub).serving("internet"))

@@ -17,7 +17,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from dmsweb.home import Home
-from dmsweb.manual.contents import attachments, chapters, sources
+from dmsweb.manual.contents import load_chapters, map_attachments, map_page_sources
 from tests.support.require import require
 from tests.support.services import free_port, wait_for
 from tests.support.wheel import locked_versions, wheel_build
@@ -103,7 +103,7 @@ def test_help_has_every_page_and_picture_of_the_manual(installed: Environment) -
     listing = "from dmsweb.manual.contents import *; print(chapters(), *sources(), *sorted(attachments()))"
     python = installed.folder / "venv" / "bin" / "python"
     found = subprocess.check_output([python, "-I", "-c", listing], cwd=installed.folder, text=True)
-    assert found == " ".join([str(chapters()), *sources(), *sorted(attachments())]) + "\n"
+    assert found == " ".join([str(load_chapters()), *map_page_sources(), *sorted(map_attachments())]) + "\n"
 
 
 def test_it_is_small_and_called_by_its_name(installed: Environment) -> None:
@@ -125,7 +125,7 @@ def test_the_commands_of_django_and_celery_run_it(installed: Environment, tmp_pa
     try:
         ping = [*python, "celery", "-A", "dmsweb", "inspect", "ping"]
         # Each ping is a Python process that slows the worker's start, and none can succeed before Redis listens.
-        redis = Home(installed.folder / "stock").socket("redis.sock")
+        redis = Home(installed.folder / "stock").get_socket_path("redis.sock")
         wait_for(lambda: redis.exists() and subprocess.run(ping, **place).returncode == 0, what="the worker")
         with httpx.Client(transport=httpx.HTTPTransport(retries=7), trust_env=False, timeout=60) as client:
             assert "/static/" in client.get(f"http://127.0.0.1:{port}/login/").raise_for_status().text

@@ -73,7 +73,7 @@ def seen_by_a_host(site: Site) -> Iterator[dict[str, Any]]:
     )
     assert done.returncode == 0, done.stderr
     answers: dict[str, Any] = json.loads(done.stdout.partition("SEEN")[2])
-    path = Home(site.home).socket(SOCKET)
+    path = Home(site.home).get_socket_path(SOCKET)
     path.unlink(missing_ok=True)
     handler = type("Answering", (Asked,), {"answers": answers})
     with socketserver.ThreadingUnixStreamServer(str(path), handler) as server:

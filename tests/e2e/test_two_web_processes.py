@@ -23,7 +23,7 @@ from websockets.typing import Origin
 
 from capabilities.config.numbers import NUMBERS
 from dmsweb.home import Home
-from dmsweb.launch.broker import broker_url
+from dmsweb.launch.broker import build_embedded_broker_url
 from dmsweb.sockets.watch import ACCESS_ENDED
 from tests.e2e.conftest import QUICK
 from tests.e2e.working import deploy, ensemble, onboard_when_free, reached, shut_down
@@ -173,7 +173,10 @@ def test_a_limit_holds_for_both_together(first: Web, second: Web, key: str) -> N
 
 
 def test_a_connection_counts_again_after_redis_was_wiped(first: Web, second: Web, key: str) -> None:
-    with only_place(first, key), redis.Redis.from_url(broker_url(Home(first.site.home))) as broker:
+    with (
+        only_place(first, key),
+        redis.Redis.from_url(build_embedded_broker_url(Home(first.site.home))) as broker,
+    ):
         broker.flushall()
         wait_for(lambda: broker.keys("*supply:log_followers_max*"), what="the renewal")
         assert not second.follows(key)

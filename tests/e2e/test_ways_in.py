@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from capabilities.token.rules.tokens import TokenList
-from dmsweb.cli.common.client import Answered
+from dmsweb.cli.common.client import SiteRefusal
 from tests.support.envelopes import Signer, client_of, tampered
 from tests.support.require import ROOT
 from tests.support.site import Site
@@ -160,7 +160,7 @@ def test_an_answer_that_comes_too_late_is_408(site: Site, root: Signer) -> None:
         answer = root.post("invoke", root.envelope("/public/hello", ahead_s=5.0))
     assert (answer.status_code, answer.json()) == (408, {"error": "request timeout"})
     # Which the command line tells from a refusal.
-    assert Answered(answer.json(), answer.status_code).code == "timed_out"
+    assert SiteRefusal(answer.json(), answer.status_code).code == "timed_out"
 
 
 @contextmanager

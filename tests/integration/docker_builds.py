@@ -11,7 +11,7 @@ import pytest
 from docker import DockerClient
 
 from deployments.storage.image.rules import derive_image_name
-from dmsweb.cli.files.scan import scan
+from dmsweb.cli.files.scan import scan_into_bundle
 from tests.integration.docker_rig import Rig
 from workers.executors.order import ExecutionRequest
 from workers.images.access import OWNER
@@ -32,7 +32,7 @@ class Build:
 
     def __call__(self, text: str, *command: str, **changes: Any) -> ExecutionRequest:
         (self.top / "Dockerfile").write_text(text)
-        digest = scan(self.top, lambda _, data: self._store.add(data), for_image=True).digest
+        digest = scan_into_bundle(self.top, lambda _, data: self._store.add(data), for_image=True).digest
         params = {"image": "team/My_App:2", "build": {"context": digest} | changes.pop("build", {})}
         folder = BundleBuildContext(
             self._store, digest, lambda: self._store.verify(digest), refetchable=False

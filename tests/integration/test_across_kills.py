@@ -20,7 +20,7 @@ import pytest
 
 from dmsweb.home import Home
 from dmsweb.testbed import site as machines
-from dmsweb.testbed.state import loaded
+from dmsweb.testbed.state import require_running_testbed
 from tests.integration.test_across import WEB, deploy, held, peer_of, shut, status, written
 from tests.support.history import runs_on, twice
 from tests.support.rotation import rotate
@@ -85,7 +85,7 @@ def ensemble(provider: str) -> dict[str, Any]:
 
 def killing(bed: Bed, who: str) -> Callable[[], None]:
     """Return what does the harm, prepared so far that it takes no time."""
-    plans = {plan.name: plan for plan in loaded(bed.folder).plan.sites}
+    plans = {plan.name: plan for plan in require_running_testbed(bed.folder).plan.sites}
     if who == "link":
         return lambda: None if bed.cli("partition", "site1|site2,site3") else None
     dying = {"orchestrator": ["site1"], "provider": ["site2"], "both": ["site1", "site2"]}[who]

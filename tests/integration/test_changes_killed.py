@@ -22,7 +22,7 @@ import pytest
 
 from dmsweb.home import Home
 from dmsweb.testbed import site as machines
-from dmsweb.testbed.state import loaded
+from dmsweb.testbed.state import require_running_testbed
 from tests.integration.test_across import WEB, deploy, held, peer_of, shut, status, where, written
 from tests.integration.test_across_changes import containers, places
 from tests.support.rotation import rotate
@@ -154,7 +154,7 @@ def shop(idle: Bed, tmp_path: Path) -> Iterator[Shop]:
 def harm(bed: Bed, who: str, provider: BedSite) -> tuple[Callable[[], object], Callable[[], object]]:
     """Return what does the harm, prepared so far that it takes no time, and what mends it."""
     victim = bed.sites[0] if who == "orchestrator" else provider
-    plan = next(one for one in loaded(bed.folder).plan.sites if one.name == victim.name)
+    plan = next(one for one in require_running_testbed(bed.folder).plan.sites if one.name == victim.name)
     if who == "link":
         return partial(bed.cli, "partition", f"{bed.sites[0].name}|{provider.name}"), partial(bed.cli, "heal")
     engine = int((plan.run / "docker.pid").read_text())

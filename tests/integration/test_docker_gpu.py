@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from dmsweb.launch.doctor.containers import engine_socket
+from dmsweb.launch.doctor.containers import resolve_engine_socket
 from node.machine.rules import engines
 from tests.integration.docker_rig import Rig, wait_for
 from tests.launcher.newer.running import ENGINE_VARIABLE
@@ -84,7 +84,7 @@ def test_a_container_with_a_gpu_or_another_runtime_is_never_updated(
 def test_a_gpu_comes_by_its_cdi_name_or_else_from_the_node(
     rig: Rig, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder = Path(engine_socket()).with_name("run") / "cdi"  # the engine's /var/run/cdi
+    folder = Path(resolve_engine_socket()).with_name("run") / "cdi"  # the engine's /var/run/cdi
     monkeypatch.setattr(engines, "CDI_FOLDERS", (folder,))
     # NVIDIA's hook is installed, which only Docker would call.
     monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: traits(docker_client).podman)

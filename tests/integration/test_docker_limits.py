@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from dmsweb.launch.doctor.containers import engine_socket
+from dmsweb.launch.doctor.containers import resolve_engine_socket
 from tests.integration.docker_rig import Rig
 from workers.executors.base import ExecutionState
 from workers.executors.docker.engine import Engine
@@ -23,7 +23,7 @@ from workers.executors.docker.executor import DockerExecutor
 
 pytestmark = pytest.mark.ci
 
-SOCKET = engine_socket()
+SOCKET = resolve_engine_socket()
 REFUSED = {
     "NanoCpus": "NanoCPUs can not be set, as your kernel does not support CPU CFS scheduler",
     "Ulimits": "error setting rlimits for ready process: error setting rlimit type 7: operation not permitted",

@@ -13,7 +13,7 @@ import pytest
 
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import iter_raw_log_text
-from dmsweb.launch.doctor.containers import engine_socket
+from dmsweb.launch.doctor.containers import resolve_engine_socket
 from tests.integration.docker_registry import relay
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import unless_podman
@@ -24,7 +24,7 @@ from workers.executors.docker.executor import DockerExecutor
 
 pytestmark = pytest.mark.ci
 
-SOCKET = Path(engine_socket())
+SOCKET = Path(resolve_engine_socket())
 
 
 def test_streams_are_separate_and_the_tail_is_the_end(rig: Rig) -> None:

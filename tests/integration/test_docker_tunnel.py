@@ -93,4 +93,4 @@ def test_connections_share_one_helper_and_carry_every_byte(rig, web):
 def test_doctor_says_that_the_bridge_is_out_of_reach(engine, monkeypatch):
     monkeypatch.setenv("DOCKER_HOST", engine.address)
     monkeypatch.setattr(socket, "if_nameindex", lambda: [(1, "lo")])
-    assert "a network namespace of its own" in containers.networks().detail
+    assert "a network namespace of its own" in containers.check_networks().detail

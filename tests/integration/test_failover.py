@@ -26,7 +26,7 @@ def url():
 
 def connection_to(monkeypatch, url):
     monkeypatch.setenv("DATABASE_URL", url)
-    return closing(ConnectionHandler(settings._databases())["default"])
+    return closing(ConnectionHandler(settings._build_databases())["default"])
 
 
 def test_only_the_first_connection_waits_for_a_silent_server(url, monkeypatch, django_db_blocker):

@@ -11,7 +11,7 @@ from pathlib import Path
 import docker
 import pytest
 
-from dmsweb.testbed.shell import run
+from dmsweb.testbed.shell import run_program
 from node.firewall.rules.egress import FirewallOpening
 from tests.integration.docker_rig import Rig
 from tests.integration.firewall_rig import GUEST, OPEN, SEALED, SERVE, dialling
@@ -38,7 +38,7 @@ def cabled(engine: NewerEngine) -> Iterator[None]:
         outside.run("ip", "-batch", "-", stdin="\n".join(theirs))
         own = ["address add 192.0.2.2/24 dev up0", "link set up0 up", "route add default via 192.0.2.1"]
         with outside.serving("outside"), engine.entered():
-            run("ip", "-batch", "-", stdin="\n".join(own))
+            run_program("ip", "-batch", "-", stdin="\n".join(own))
             yield
 
 
@@ -64,5 +64,5 @@ def test_the_firewall_holds_on_newer_engines(name: str, tmp_path: Path) -> None:
             node.docker.remove(execution.execution_id)
         node.docker.remove_deployment(node.deployment)
         node.docker.keep_spare_network(wanted=False)
-        assert not client.containers.list(all=True) and "dms_" not in run("nft", "list", "tables")
+        assert not client.containers.list(all=True) and "dms_" not in run_program("nft", "list", "tables")
         client.close()

@@ -16,7 +16,7 @@ from django.conf import LazySettings
 
 from deployments.spec.ensemble.workload.hooks import PRE_START
 from deployments.spec.ensemble.workload.model import Workload
-from dmsweb.testbed.shell import PATH, within
+from dmsweb.testbed.shell import PATH, build_netns_prefix
 from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerification
 from node.firewall.rules.standing import State as Standing
 from node.firewall.selectors import get_firewall_status
@@ -216,7 +216,7 @@ def test_the_owner_hears_of_a_removed_table_and_guests_stop_only_if_it_cannot_be
     wait_for(lambda: told(TAMPERED), "the line on the timeline")
     assert node.running(app) and get_firewall_status(row).state is Standing.HOLDS
     # Nobody else can change a table that a running program owns.
-    command = [*within(node.place.machine.inside.name), "nft", "-i"]
+    command = [*build_netns_prefix(node.place.machine.inside.name), "nft", "-i"]
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, env={"PATH": PATH}
     ) as owner:

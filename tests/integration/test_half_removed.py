@@ -8,7 +8,7 @@ from pathlib import Path
 import docker
 import pytest
 
-from dmsweb.testbed.engine import NETWORK, repaired
+from dmsweb.testbed.engine import NETWORK, repair_network_store
 from tests.support.own_engine import own_engine
 
 
@@ -24,7 +24,7 @@ def test_an_engine_killed_within_the_removal_of_a_network_starts_again() -> None
         engine.end()
         store = folder / "data" / "network" / "files" / "local-kv.db"
         before = store.read_bytes()
-        assert repaired(before) == before
+        assert repair_network_store(before) == before
         # As the engine writes it on the way.
         text = next(one.group() for one in NETWORK.finditer(before) if b'"name":"half"' in one.group())
         halfway = text.replace(b'"inDelete":false', b'"inDelete":true ').replace(

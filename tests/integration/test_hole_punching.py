@@ -19,7 +19,7 @@ import pytest
 pytest.importorskip("libp2p")
 
 from capabilities.key.rules.keys import KeyType, PrivateKey
-from dmsweb.testbed.shell import ip, run, within
+from dmsweb.testbed.shell import build_netns_prefix, run_ip_batch, run_program
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
 from tests.support.require import ROOT, require
@@ -40,9 +40,9 @@ class Internet:
         self.prefix = f"dms-nat{secrets.token_hex(2)}"
         self.public = f"{self.prefix}-public"
         self.made: list[str] = []
-        ip([f"netns add {self.public}"])
+        run_ip_batch([f"netns add {self.public}"])
         self.made.append(self.public)
-        ip(
+        run_ip_batch(
             [
                 "link set lo up",
                 "link add wire type bridge",
@@ -55,17 +55,17 @@ class Internet:
     def home(self, number: int, masquerade: str) -> str:
         """Return the namespace of a machine behind a router; `masquerade`: more words for how ports are translated."""
         router, home = f"{self.prefix}-r{number}", f"{self.prefix}-h{number}"
-        ip([f"netns add {router}", f"netns add {home}"])
+        run_ip_batch([f"netns add {router}", f"netns add {home}"])
         self.made += [router, home]
-        ip(
+        run_ip_batch(
             [
                 f"link add name r{number} netns {self.public} type veth peer name wan netns {router}",
                 f"link add name lan netns {router} type veth peer name eth0 netns {home}",
             ]
         )
-        ip([f"link set r{number} master wire up"], self.public)
+        run_ip_batch([f"link set r{number} master wire up"], self.public)
         lan = f"192.168.{number}"
-        ip(
+        run_ip_batch(
             [
                 f"addr add {PUBLIC.format(number)}/24 dev wan",
                 f"addr add {lan}.1/24 dev lan",
@@ -74,7 +74,7 @@ class Internet:
             ],
             router,
         )
-        ip(
+        run_ip_batch(
             [
                 f"addr add {lan}.2/24 dev eth0",
                 "link set lo up",
@@ -90,17 +90,19 @@ class Internet:
             "iptables -A FORWARD -i wan -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT",
             "iptables -A FORWARD -i wan -j DROP",
         )
-        run(*within(router), "sh", "-ec", "\n".join(rules))
+        run_program(*build_netns_prefix(router), "sh", "-ec", "\n".join(rules))
         return home
 
     def turned_away(self, number: int) -> int:
         """Return how many packets a router has not let in."""
-        listed = run(*within(f"{self.prefix}-r{number}"), "iptables", "-L", "INPUT", "-nvx")
+        listed = run_program(
+            *build_netns_prefix(f"{self.prefix}-r{number}"), "iptables", "-L", "INPUT", "-nvx"
+        )
         return int(next(line.split()[0] for line in listed.splitlines() if "DROP" in line.split()[2:3]))
 
     def remove(self) -> None:
         """Take everything away."""
-        ip([f"netns del {name}" for name in self.made])
+        run_ip_batch([f"netns del {name}" for name in self.made])
 
 
 class Apart(Running):
@@ -114,7 +116,7 @@ class Apart(Running):
         program = [sys.executable, "-m", "tests.unit.workers.p2p.apart", str(self.folder)]
         with (self.folder / "log").open("w") as log:
             self.process = subprocess.Popen(
-                [*within(netns), *program],
+                [*build_netns_prefix(netns), *program],
                 cwd=ROOT,
                 env={**os.environ, **AGAIN},
                 stdin=subprocess.PIPE,

@@ -22,7 +22,7 @@ from docker.errors import DockerException
 
 from dmsweb.testbed import cleanup
 from dmsweb.testbed.rules.plan import MACHINE, PORT
-from dmsweb.testbed.state import loaded
+from dmsweb.testbed.state import require_running_testbed
 from tests.e2e.working import IMAGE, ensemble
 from tests.support.backups import S3_KEYS, s3_bucket
 from tests.support.examples import is_soak, search_seed
@@ -184,7 +184,9 @@ def site(tmp_path_factory):
     # The address of the S3 server is on the cable to the test-bed, which leads nowhere else.
     with (
         made("--nodes", "2", "--hosts", "3") as bed,
-        s3_bucket(tmp_path_factory.mktemp("s3"), loaded(bed.folder).plan.host(MACHINE)) as address,
+        s3_bucket(
+            tmp_path_factory.mktemp("s3"), require_running_testbed(bed.folder).plan.get_address(MACHINE)
+        ) as address,
     ):
         first = bed.sites[0]
         first.environment = {**first.environment, **S3_KEYS}
@@ -305,7 +307,11 @@ def test_a_leader_that_wakes_after_a_minute_changes_nothing(site):
     former, key = site.leader(), site.service()
     # Its supervisor wakes last, so that only the database can stop its processes.
     *frozen, supervisor = sorted(
-        (pid for pid in cleanup.members([Path("/run/netns", former.netns)], "-") if _is_of(former, pid)),
+        (
+            pid
+            for pid in cleanup.list_member_pids([Path("/run/netns", former.netns)], "-")
+            if _is_of(former, pid)
+        ),
         key=lambda pid: pid == former.document["pid"],
     )
     for pid in (supervisor, *frozen):

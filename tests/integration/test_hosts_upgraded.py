@@ -32,12 +32,12 @@ SERVICE = f"""services:
 
 def start_released(site, commit, code, port):
     release.unpack(str(source_of(commit)), code)
-    environment = {**os.environ, **ALONE, **release.environment(code)}
+    environment = {**os.environ, **ALONE, **release.build_environment(code)}
     through = ("env", "--chdir", str(code))
     started = control.start(
         Home(site.home), "127.0.0.1", port, detach=True, through=through, environment=environment
     )
-    assert any("ready" in report for report in started.reports(120))
+    assert any("ready" in report for report in started.iter_reports(120))
 
 
 # Release 0.3 is the harder case, because it knew neither hosts nor a shared storage.

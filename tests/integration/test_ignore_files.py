@@ -19,8 +19,8 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import FILE
 from deployments.spec.formats.ignore import IgnoreRules
-from dmsweb.cli.files.ignore import files_of
-from dmsweb.cli.files.scan import Reader
+from dmsweb.cli.files.ignore import make_ignore_file_reader
+from dmsweb.cli.files.scan import TreeScanner
 
 ROUNDS = int(os.environ.get("DMS_IGNORE_ROUNDS", "60"))
 FOLDERS = ["/".join(steps) for depth in (1, 2, 3) for steps in product(("a", "ab", "tls"), repeat=depth)]
@@ -107,9 +107,11 @@ def test_the_same_files_stay_behind_as_with_docker(engine: str, tmp_path: Path) 
         subprocess.run(["docker", "build", tmp_path], env=environment, capture_output=True, timeout=60)
         (tmp_path / ".dockerignore").write_text("\n".join(lines))
         try:
-            entries = Reader(
-                tmp_path, lambda *_: None, IgnoreRules.for_build(files_of(tmp_path), "Dockerfile")
-            ).entries()
+            entries = TreeScanner(
+                tmp_path,
+                lambda *_: None,
+                IgnoreRules.for_build(make_ignore_file_reader(tmp_path), "Dockerfile"),
+            ).iter_entries()
             ours = sorted(os.fsdecode(entry.path) for entry in entries if entry.type == FILE)
         except Refusal:
             ours = None

@@ -20,8 +20,8 @@ PACKAGE = "sqlparse"  # small, and needs no other
 ENSURE = """
 import sys
 from pathlib import Path
-from dmsweb.launch.environment import ensure
-ensure(Path(sys.argv[1]), Path(sys.argv[2]), "requirements.txt")
+from dmsweb.launch.environment import ensure_requirements
+ensure_requirements(Path(sys.argv[1]), Path(sys.argv[2]), "requirements.txt")
 """
 
 

@@ -17,7 +17,7 @@ import pytest
 
 from dmsweb.home import Home
 from dmsweb.testbed import site as machines
-from dmsweb.testbed.state import loaded
+from dmsweb.testbed.state import require_running_testbed
 from tests.integration.test_across import held, status
 from tests.integration.test_transfers import folders
 from tests.support.history import runs_on, twice
@@ -174,7 +174,7 @@ def test_a_move_that_is_cancelled_after_the_start_brings_back_what_was_written_t
 
 def harm_to(bed: Bed, who: str) -> Callable[[], object]:
     """Return what does the harm, prepared so far that it takes no time."""
-    home, source, target = loaded(bed.folder).plan.sites
+    home, source, target = require_running_testbed(bed.folder).plan.sites
     if who == "link":
         return lambda: bed.cli("partition", "site1|site2,site3")
     plan = {"orchestrator": home, "source": source, "target": target}[who.partition("'")[0]]

@@ -12,7 +12,7 @@ from allauth.socialaccount.models import SocialAccount
 from django.core.cache import cache
 from django.test import Client
 
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from tests.support.oidc_process import RunningProvider, running_provider
 from tests.unit.deployments.world import make_node
 
@@ -44,7 +44,7 @@ def through(client: Client, sub: str) -> Any:
 
 def test_a_real_provider_vouches_for_who_is_connected_and_for_nobody_else(provider: RunningProvider) -> None:
     make_node()
-    bob = user_create("bob")
+    bob = create_user("bob")
     SocialAccount.objects.create(user=bob, provider="oidc", uid="bob at acme")
     assert b"No account here yet" in through(Client(), "eve").content
     client = Client()

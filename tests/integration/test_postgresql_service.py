@@ -15,7 +15,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup import databases
-from dmsweb.launch.service.postgresql import login_rules, missed_its_address
+from dmsweb.launch.service.postgresql import build_hba_rules, has_missed_address
 from tests.support.require import require
 from tests.support.services import postgres_cluster, wait_for
 
@@ -29,10 +29,10 @@ def url():
 
 
 def test_a_server_that_does_not_listen_on_an_address_of_the_machine_is_noticed(url):
-    assert not missed_its_address(url)
-    assert missed_its_address(url.replace("127.0.0.1", "127.0.0.2"))
+    assert not has_missed_address(url)
+    assert has_missed_address(url.replace("127.0.0.1", "127.0.0.2"))
     # The machine does not have this address, so nothing is sent.
-    assert not missed_its_address(url.replace("127.0.0.1", "192.0.2.1"), wait_s=0)
+    assert not has_missed_address(url.replace("127.0.0.1", "192.0.2.1"), wait_s=0)
 
 
 @pytest.mark.parametrize(
@@ -46,7 +46,7 @@ def test_a_server_that_does_not_listen_on_an_address_of_the_machine_is_noticed(u
 def test_a_machine_with_a_network_of_one_address_is_admitted(url, own, other, admitted):
     with psycopg.connect(url, autocommit=True) as server:
         file = Path(server.execute("SHOW hba_file").fetchone()[0])
-        file.write_text("\n".join(login_rules(own, encrypted=False)))
+        file.write_text("\n".join(build_hba_rules(own, encrypted=False)))
         rules = server.execute("SELECT address, netmask, error FROM pg_hba_file_rules").fetchall()
         assert [error for *_, error in rules if error] == []
     ranges = [ip_network((at, int(ip_address(mask)).bit_count())) for at, mask, _ in rules if mask]
@@ -62,7 +62,7 @@ def dump(url, tmp_path, monkeypatch):
         given = {"NAME": "dms", "USER": "dms", "PASSWORD": parts.password, "HOST": "", "PORT": parts.port}
         default = SimpleNamespace(vendor="postgresql", settings_dict=given | {"OPTIONS": options})
         monkeypatch.setattr(databases, "connections", {"default": default})
-        return databases.snapshot(tmp_path)[databases.DUMP].read_bytes()
+        return databases.dump_databases(tmp_path)[databases.DUMP].read_bytes()
 
     return dumped
 

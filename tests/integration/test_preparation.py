@@ -30,7 +30,7 @@ from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.storage.files.services import get_upload_store
 from deployments.storage.secret.services import store_secret
-from dmsweb.cli.files.scan import scan
+from dmsweb.cli.files.scan import scan_into_bundle
 from node.models import Volume
 from tests.integration.docker_registry import Registry, push, registry
 from tests.integration.docker_rig import wait_for
@@ -84,7 +84,7 @@ def uploaded(owner: Identity, tmp_path: Path) -> Callable[[str, str], str]:
         top, files = tmp_path / uuid.uuid4().hex, get_upload_store(owner)
         top.mkdir()
         (top / name).write_text(text)
-        digest = scan(top, lambda _, data: files.add(data)).digest
+        digest = scan_into_bundle(top, lambda _, data: files.add(data)).digest
         files.commit_bundle(digest)
         return digest
 

@@ -87,9 +87,9 @@ import django; django.setup()
 from django.db import connection
 from django.db.migrations.recorder import MigrationRecorder
 from capabilities.key.rules.keys import PrivateKey
-from dmsweb.setup.steps import node_row
+from dmsweb.setup.steps import create_node_row
 from node.models import Node
-node_row(PrivateKey.generate(), "here")
+create_node_row(PrivateKey.generate(), "here")
 Node.objects.update(release="0.9.3+5f0c3a9d2b41")
 MigrationRecorder(connection).record_applied("volumes", "0001_initial")
 """

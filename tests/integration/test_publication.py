@@ -26,10 +26,10 @@ def taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
 
     monkeypatch.setattr(publication, "SIGNING", tmp_path / "etc" / "release.key")
     monkeypatch.setattr(publication, "TRUSTED", tmp_path / "etc" / "release.signer")
-    monkeypatch.setattr(release, "current", lambda: found[-1] if found else None)
+    monkeypatch.setattr(release, "find_current", lambda: found[-1] if found else None)
     monkeypatch.setattr(release, "unpack", unpack)
-    monkeypatch.setattr(release, "switch", found.append)
-    monkeypatch.setattr(release, "tidy", lambda: None)
+    monkeypatch.setattr(release, "activate", found.append)
+    monkeypatch.setattr(release, "delete_old_releases", lambda: None)
     return found
 
 
@@ -41,18 +41,18 @@ def made(folder: Path, name: str, size: int) -> Path:
 
 
 def test_a_machine_follows_the_releases_of_the_root_that_it_joined(taken, postgres_url, tmp_path):
-    publication.trust(postgres_url)  # a site that offers nothing yet
-    assert not publication.follow(postgres_url, print)
+    publication.trust_release_signer(postgres_url)  # a site that offers nothing yet
+    assert not publication.install_site_release(postgres_url, print)
     with psycopg.connect(postgres_url) as connection:  # as it was before releases were signed
         connection.execute("CREATE TABLE dms_release (name text, platform text, part integer, data bytea)")
-    publication.publish(postgres_url, made(tmp_path, "0.2.0-a", 1))
+    publication.publish_release(postgres_url, made(tmp_path, "0.2.0-a", 1))
     with pytest.raises(Refusal, match="not signed"):
-        publication.follow(postgres_url, print)
-    publication.trust(postgres_url)
-    assert publication.follow(postgres_url, print)
-    assert not publication.follow(postgres_url, print)
-    publication.publish(postgres_url, made(tmp_path, "0.2.0-b", 1000))
-    assert publication.follow(postgres_url, print)
+        publication.install_site_release(postgres_url, print)
+    publication.trust_release_signer(postgres_url)
+    assert publication.install_site_release(postgres_url, print)
+    assert not publication.install_site_release(postgres_url, print)
+    publication.publish_release(postgres_url, made(tmp_path, "0.2.0-b", 1000))
+    assert publication.install_site_release(postgres_url, print)
     assert [folder.name for folder in taken] == ["0.2.0-a", "0.2.0-b"]
     assert (taken[-1] / "code.py").read_bytes() == b"0.2.0-b" * 1000
     assert publication.SIGNING.stat().st_mode & 0o777 == 0o600
@@ -61,21 +61,21 @@ def test_a_machine_follows_the_releases_of_the_root_that_it_joined(taken, postgr
 def test_a_machine_that_starts_during_a_publication_takes_the_new_release(
     taken, postgres_spare_url, tmp_path, monkeypatch
 ):
-    publication.publish(postgres_spare_url, made(tmp_path, "0.2.0-a", 1))
-    publication.trust(postgres_spare_url)
-    assert publication.follow(postgres_spare_url, print)
-    packages_of, followed = release.packages_of, []
+    publication.publish_release(postgres_spare_url, made(tmp_path, "0.2.0-a", 1))
+    publication.trust_release_signer(postgres_spare_url)
+    assert publication.install_site_release(postgres_spare_url, print)
+    packages_of, followed = release.get_site_packages, []
     waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
 
     def during(folder: Path) -> Path:
-        followed.append(machine.submit(publication.follow, postgres_spare_url, print))
+        followed.append(machine.submit(publication.install_site_release, postgres_spare_url, print))
         with psycopg.connect(postgres_spare_url, autocommit=True) as connection:
             wait_for(lambda: connection.execute(waiting).fetchone(), what="the machine at the table")
         return packages_of(folder)
 
     with ThreadPoolExecutor() as machine:
-        monkeypatch.setattr(release, "packages_of", during)
-        publication.publish(postgres_spare_url, made(tmp_path, "0.2.0-b", 1))
+        monkeypatch.setattr(release, "get_site_packages", during)
+        publication.publish_release(postgres_spare_url, made(tmp_path, "0.2.0-b", 1))
         assert followed[0].result()
     assert [folder.name for folder in taken] == ["0.2.0-a", "0.2.0-b"]
 
@@ -89,16 +89,16 @@ def test_a_machine_that_starts_during_a_publication_takes_the_new_release(
     ],
 )
 def test_a_changed_release_is_refused(taken, postgres_spare_url, tmp_path, change):
-    publication.publish(postgres_spare_url, made(tmp_path, "0.2.0-a", 1))
-    publication.trust(postgres_spare_url)
+    publication.publish_release(postgres_spare_url, made(tmp_path, "0.2.0-a", 1))
+    publication.trust_release_signer(postgres_spare_url)
     with psycopg.connect(postgres_spare_url) as connection:
         connection.execute(change)
     with pytest.raises(Refusal, match="not signed"):
-        publication.follow(postgres_spare_url, print)
+        publication.install_site_release(postgres_spare_url, print)
     # Somebody else signs a release of their own.
     publication.SIGNING.unlink()
-    publication.publish(postgres_spare_url, made(tmp_path, "0.2.0-y", 1))
+    publication.publish_release(postgres_spare_url, made(tmp_path, "0.2.0-y", 1))
     with pytest.raises(Refusal, match="not signed"):
-        publication.follow(postgres_spare_url, print)
+        publication.install_site_release(postgres_spare_url, print)
     assert taken == []
     assert not (tmp_path / "unpacked").exists()

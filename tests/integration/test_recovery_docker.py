@@ -18,7 +18,7 @@ from capabilities.services import ensure_user_identity
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.rules.failures import describe_cause
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from tests.integration.docker_rig import wait_for
 from tests.integration.turns import Site, container, row, site
 from workers.executors.base import Execution, ExecutionState
@@ -153,7 +153,7 @@ def in_order(
 @pytest.fixture
 def owner(site: Site) -> Client:
     """Return the browser of the person who deploys here."""
-    person = user_create("alice")
+    person = create_user("alice")
     site.owner = ensure_user_identity(person)
     client = Client()
     client.force_login(person)

@@ -20,7 +20,7 @@ from deployments.access.subnet.rules.wire import (
     Segment,
     Way,
 )
-from dmsweb.testbed.shell import run
+from dmsweb.testbed.shell import run_program
 from tests.support.routers import Guest, Mesh, echoed, fetched, mesh, namespace_of, reached
 from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, World, world
 
@@ -226,7 +226,7 @@ def test_a_router_leads_neither_a_peer_nor_a_container_out_of_their_segment(rig)
         assert reached(peer, {"own": own.address, **outside}) == {"own"}
         # The guest of a virtual machine has root, too, and may choose the router as its gateway.
         with own.inside.entered():
-            run("ip", "route", "replace", "default", "via", str(side.shares[""].router))
+            run_program("ip", "route", "replace", "default", "via", str(side.shares[""].router))
         del outside["gateway"]
         assert reached(own.inside, {**outside, "other deployment": rig.web.address}) == set()
         opened(other.router(side))

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import docker
 import pytest
 
-from dmsweb.testbed.shell import run
+from dmsweb.testbed.shell import run_program
 from tests.integration.test_memberships import SUBNET, Node, linked, told
 from tests.launcher.newer.running import newer_engine
 from tests.support.namespaces import Namespace
@@ -27,7 +27,7 @@ def machines() -> Iterator[list[SimpleNamespace]]:
     with ExitStack() as stack:
         first, second = engines = [stack.enter_context(newer_engine(name)) for name in names]
         with first.entered():
-            run(
+            run_program(
                 "ip",
                 "link",
                 "add",
@@ -44,7 +44,9 @@ def machines() -> Iterator[list[SimpleNamespace]]:
         for number, engine in enumerate(engines, 1):
             address = f"203.0.113.{number}"
             with engine.entered():
-                run("ip", "-batch", "-", stdin=f"address add {address}/24 dev cable\nlink set cable up")
+                run_program(
+                    "ip", "-batch", "-", stdin=f"address add {address}/24 dev cable\nlink set cable up"
+                )
             client = stack.enter_context(closing(docker.DockerClient(base_url=engine.address, timeout=120)))
             base.ensure_base_image(client.api, timeout_s=120)
             plan = SimpleNamespace(name=engine.name, nat="", address=address)

@@ -41,7 +41,7 @@ def processes(site: Site) -> dict[str, dict[str, Any]]:
 
 
 def alive(pid: int) -> bool:
-    return table.start_ticks(pid) is not None
+    return table.read_start_ticks(pid) is not None
 
 
 def test_the_first_start_tells_the_admin_password_once(live: Site) -> None:
@@ -135,7 +135,7 @@ def test_a_stale_pid_file_and_socket_do_not_block_a_start() -> None:
             site.home / "run" / "site.json", {"url": "http://127.0.0.1:1", "pid": 1, "ready": True}
         )
         with socket.socket(socket.AF_UNIX) as stale:
-            stale.bind(str(home.socket("redis.sock")))
+            stale.bind(str(home.get_socket_path("redis.sock")))
         site.up()
         assert site.json("status")["ready"]
         assert json.loads((site.home / "run" / "site.json").read_text())["pid"] != 1

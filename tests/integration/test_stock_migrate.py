@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from dmsweb.database import schema
-from dmsweb.database.record import client_name
+from dmsweb.database.record import build_client_name_option
 from dmsweb.home import Home
 from dmsweb.launch.processes import members
 from tests.support.migrated import tables_give
@@ -19,14 +19,14 @@ from tests.support.stock import Stock
 
 RIGHTS = """
 from capabilities.services import is_root
-from dmsweb.accounts.roles import role_of
+from dmsweb.accounts.roles import get_role_name
 (one,) = User.objects.all()
-print(one, is_root(one.identity), role_of(one.identity), bool(one.identity.sealed_key), one.auth_token_set.count())
+print(one, is_root(one.identity), get_role_name(one.identity), bool(one.identity.sealed_key), one.auth_token_set.count())
 """
 JOIN = """
 from capabilities.key import custody
-from dmsweb.setup.steps import node_row
-node_row(custody.node_key(), "two")
+from dmsweb.setup.steps import create_node_row
+create_node_row(custody.node_key(), "two")
 """
 LAST = "SELECT COUNT(*) FROM django_migrations WHERE app = 'accounts' AND name LIKE '0008%'"
 
@@ -61,10 +61,10 @@ def test_the_flags_of_migrate_and_the_other_commands_keep_their_meaning(stock):
 def test_an_upgrade_copies_the_databases_and_waits_for_the_end_of_an_older_site(stock):
     tables_give(stock.home)
     assert "Unapplying accounts.0008" in stock.manage("migrate", "accounts", "0007")
-    older = members.enter(Home(stock.home), "worker", "other migrations")
+    older = members.register_process(Home(stock.home), "worker", "other migrations")
     assert "would migrate its database" in stock.manage("migrate", code=1)
     older.unlink()
-    members.enter(Home(stock.home), "web", schema.fingerprint())
+    members.register_process(Home(stock.home), "web", schema.hash_migration_files())
     assert "Applying accounts.0008" in stock.manage("migrate")
     for folder, applied in (("before-change", 0), ("db", 1)):
         with closing(sqlite3.connect(stock.home / folder / "dms.sqlite3")) as database:
@@ -84,7 +84,7 @@ def test_another_home_is_refused_and_a_moved_one_is_not(stock, tmp_path, postgre
     foreign.manage("shell", "-c", JOIN)
     assert "the home of the worker node two, which has not joined" in foreign.manage("migrate", code=1)
     shutil.copytree(stock.home, copy.home)
-    with psycopg.connect(postgres_spare_url, **client_name(Home(stock.home))):
+    with psycopg.connect(postgres_spare_url, **build_client_name_option(Home(stock.home))):
         assert "is a copy of it" in copy.manage("migrate", code=1)
     copy.manage("migrate")
     stock.settings["DATABASE_URL"] = f"{postgres_spare_url}_missing"

@@ -13,9 +13,9 @@ import redis
 
 from dmsweb.home import Home
 from dmsweb.launch import keeper
-from dmsweb.launch.broker import broker_answers, broker_url
+from dmsweb.launch.broker import build_embedded_broker_url, is_broker_responding
 from dmsweb.launch.processes import members
-from dmsweb.launch.report import StartFault
+from dmsweb.launch.report import StartupError
 from tests.support.migrated import tables_give
 from tests.support.services import free_port, wait_for
 from tests.support.stock import Stock, ending, interrupt
@@ -33,7 +33,7 @@ def stock(tmp_path) -> Iterator[Stock]:
 
 def redis_pid(home: Home) -> int:
     try:
-        with redis.Redis.from_url(broker_url(home)) as client:
+        with redis.Redis.from_url(build_embedded_broker_url(home)) as client:
             return int(client.info()["process_id"])
     except redis.ConnectionError:
         return 0
@@ -47,13 +47,13 @@ def get(stock: Stock, path: str) -> httpx.Response:
 def test_redis_runs_until_the_last_process_ends_and_outlives_its_keeper(tmp_path):
     home = Home(tmp_path)
     home.create()
-    first, second, third = records = [members.enter(home, "worker", "") for _ in range(3)]
+    first, second, third = records = [members.register_process(home, "worker", "") for _ in range(3)]
     try:
         for record in records:
-            keeper.broker_ensure(home, record)
+            keeper.ensure_broker(home, record)
         before = redis_pid(home)
-        with pytest.raises(StartFault, match="already running, without a supervisor"):
-            keeper.broker_take(home)
+        with pytest.raises(StartupError, match="already running, without a supervisor"):
+            keeper.acquire_broker_lock(home)
         first.unlink()
         with open(f"/proc/{before}/stat") as stat:  # noqa: PTH123
             os.kill(int(stat.read().rpartition(")")[2].split()[1]), signal.SIGKILL)
@@ -63,8 +63,8 @@ def test_redis_runs_until_the_last_process_ends_and_outlives_its_keeper(tmp_path
     finally:
         for record in (first, second, third):
             record.unlink(missing_ok=True)
-    with keeper.broker_take(home):
-        assert not broker_answers(home)
+    with keeper.acquire_broker_lock(home):
+        assert not is_broker_responding(home)
 
 
 def test_plain_uvicorn_says_what_is_missing_and_knows_its_port(stock):
@@ -80,7 +80,7 @@ def test_plain_uvicorn_says_what_is_missing_and_knows_its_port(stock):
     assert list(stock.site.document["missing"]) == ["worker", "beat"]
     assert stock.site.json("down") == {"stopped": True}
     web.wait(60)
-    wait_for(lambda: not broker_answers(Home(stock.home)), what="the end of Redis")
+    wait_for(lambda: not is_broker_responding(Home(stock.home)), what="the end of Redis")
 
 
 def test_processes_that_start_together_share_one_redis_and_dms_works_beside_them(stock, tmp_path):
@@ -113,7 +113,7 @@ def test_processes_that_start_together_share_one_redis_and_dms_works_beside_them
     assert redis_pid(home) == before
     site.cli("down")
     worker.wait(60)
-    wait_for(lambda: not broker_answers(home), what="the end of Redis")
+    wait_for(lambda: not is_broker_responding(home), what="the end of Redis")
 
 
 def test_a_web_process_beside_the_supervisor_keeps_redis_after_it(stock):
@@ -143,7 +143,7 @@ def test_runserver_reloads_and_uses_the_redis_that_is_named(stock, redis_url):
     wait_for(lambda: changing.touch() or "reloading" in stock.output(web), what="the reload", every_s=0.5)
     stock.says(web, "startup complete", times=2)
     assert get(stock, "/readyz").status_code == 200
-    assert not broker_answers(Home(stock.home))
+    assert not is_broker_responding(Home(stock.home))
     assert interrupt(web) == 0
     wait_for(lambda: not stock.site.document["running"], what="the end of the reloader's child")
 

@@ -235,7 +235,7 @@ def test_what_is_missing_is_said_in_words():
         "from dmsweb.testbed import requirements\n"
         "os.setgid(65534); os.setuid(65534); requirements.PATH = '/nowhere'; requirements.engine.PATH = '/nowhere'\n"
         "from capabilities.rules.refusal import Refusal\n"
-        "try: requirements.check(engines=True)\n"
+        "try: requirements.require_prerequisites(engines=True)\n"
         "except Refusal as refusal: print(refusal.detail, [reason.hint for reason in refusal.reasons])\n"
     )
     done = subprocess.run(

@@ -37,7 +37,11 @@ def test_a_cone_nat_keeps_a_port_for_all_targets_and_a_symmetric_one_does_not(ba
     with udp(public.inside) as first, udp(bare.internet) as second:
         for machine, expected in ((cone, True), (symmetric, False)):
             with udp(machine.inside) as sender:
-                targets = ((first, public.plan.address), (second, INTERNET), (second, bare.plan.host(253)))
+                targets = (
+                    (first, public.plan.address),
+                    (second, INTERNET),
+                    (second, bare.plan.get_address(253)),
+                )
                 seen = {seen_as(sender, *target) for target in targets}
             assert {address for address, _ in seen} == {machine.plan.address}
             assert (len(seen) == 1) is expected

@@ -182,7 +182,7 @@ def revocations(site: BedSite) -> set[str]:
 
 def on_the_topic(site: BedSite) -> dict[str, int]:
     """Return what has become of messages on the topic of revocations, as the site's host counts them."""
-    counts = Libp2pTransport(Home(site.home).socket(SOCKET)).query_host("counts", 5.0)
+    counts = Libp2pTransport(Home(site.home).get_socket_path(SOCKET)).query_host("counts", 5.0)
     return {what: count for topic, what, count in counts if topic == REVOCATION}
 
 

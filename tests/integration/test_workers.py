@@ -16,8 +16,8 @@ import psycopg
 import pytest
 
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.results import Results, Wanted
-from dmsweb.cli.files.upload import upload
+from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
+from dmsweb.cli.files.upload import upload_path
 from dmsweb.home import Home
 from tests.e2e.test_forward import forwarded, said
 from tests.e2e.working import IMAGE
@@ -163,7 +163,7 @@ def test_files_reach_a_further_machine_which_builds_an_image_and_results_come_ba
     folder.mkdir()
     (folder / "large").write_bytes(b"0123456789abcdef" * 100_000)
     (folder / "Dockerfile").write_text("FROM dms.local/base:1\nRUN echo made there; mkdir /out\n")
-    found = upload(session, folder, "folder")
+    found = upload_path(session, folder, "folder")
     text = json.loads(service("reads", site.node("two")["peer_id"]))
     one = text["allocations"]["reads"]
     one |= {"type": "task", "results": ["/out"]}
@@ -175,7 +175,9 @@ def test_files_reach_a_further_machine_which_builds_an_image_and_results_come_ba
     }
     made = site.host.json("deploy", "-f", "-", "--wait", stdin=json.dumps(text))
     (row,) = site.host.read("/allocations/", deployment=made["id"])["items"]
-    assert Results(session, [Wanted("/out", tmp_path / "out")]).bring("results", row["id"])
+    assert ResultsDownloader(session, [ResultMapping("/out", tmp_path / "out")]).download(
+        "results", row["id"]
+    )
     assert (tmp_path / "out" / "two").read_bytes() == b"0123456789abcdef" * 200_000
     assert "made there\n" in site.host.cli("logs", made["id"]).stdout
 

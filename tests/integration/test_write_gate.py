@@ -15,7 +15,7 @@ import pytest
 from django.db import OperationalError
 
 from dmsweb.database.sqlite.base import DatabaseWrapper
-from dmsweb.database.sqlite.gate import Gate, GateTimeout, Turnstile
+from dmsweb.database.sqlite.gate import FairLock, GateTimeoutError, WriteGate
 from tests.support.services import wait_for
 
 
@@ -211,7 +211,7 @@ def test_a_database_in_memory_has_no_gate() -> None:
 
 
 def test_a_forked_child_does_not_own_what_its_parent_holds(home: Path) -> None:
-    gate = Gate(str(home / "x"))
+    gate = WriteGate(str(home / "x"))
     gate.acquire(1.0)
     read, write = os.pipe()
     child = os.fork()
@@ -221,13 +221,13 @@ def test_a_forked_child_does_not_own_what_its_parent_holds(home: Path) -> None:
         try:
             gate.acquire(0.05)
             os.write(write, b"got it")
-        except GateTimeout:
+        except GateTimeoutError:
             os.write(write, b"late")
         os._exit(0)
     os.waitpid(child, 0)
     assert os.read(read, 10) == b"late"
-    again = Gate(str(home / "x"))
-    with pytest.raises(GateTimeout):
+    again = WriteGate(str(home / "x"))
+    with pytest.raises(GateTimeoutError):
         again.acquire(0.05)
     gate.release()
     again.acquire(1.0)
@@ -235,7 +235,7 @@ def test_a_forked_child_does_not_own_what_its_parent_holds(home: Path) -> None:
 
 
 def test_threads_get_their_turn_in_the_order_they_asked() -> None:
-    turnstile, order = Turnstile(), list[int]()
+    turnstile, order = FairLock(), list[int]()
     assert turnstile.acquire(1.0)
     threads = []
     for number in range(5):
@@ -271,10 +271,10 @@ def test_processes_share_by_time_and_not_by_number_of_writes(
 ) -> None:
     monkeypatch.setattr("dmsweb.database.sqlite.gate.TURN_S", turn_s)
     # Two gates of one file are to each other as two processes are.
-    ours, theirs, order = Gate(str(tmp_path / "x")), Gate(str(tmp_path / "x")), list[str]()
+    ours, theirs, order = WriteGate(str(tmp_path / "x")), WriteGate(str(tmp_path / "x")), list[str]()
     ours.acquire(1.0)
 
-    def write(gate: Gate, name: str) -> None:
+    def write(gate: WriteGate, name: str) -> None:
         gate.acquire(30.0)
         order.append(name)
         gate.release()
@@ -295,7 +295,7 @@ def test_processes_share_by_time_and_not_by_number_of_writes(
 
 
 def test_giving_up_leaves_the_turnstile_in_order() -> None:
-    turnstile = Turnstile()
+    turnstile = FairLock()
     assert turnstile.acquire(1.0)
     assert not turnstile.acquire(0.01)
     turnstile.release()
@@ -303,7 +303,7 @@ def test_giving_up_leaves_the_turnstile_in_order() -> None:
 
 
 def test_who_is_interrupted_while_waiting_leaves_the_turnstile_in_order() -> None:
-    turnstile = Turnstile()
+    turnstile = FairLock()
     assert turnstile.acquire(1.0)
 
     def interrupt() -> None:

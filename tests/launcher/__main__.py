@@ -8,7 +8,7 @@ import sys
 import click
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.launch.environment import SetUpFault
+from dmsweb.launch.environment import SetupError
 from tests.launcher.packages import install_python_packages
 from tests.launcher.pytest_run import run_pytest
 from tests.support.examples import EFFORT_VARIABLE
@@ -26,7 +26,7 @@ def main(database: str, engine: str | None, long: bool, arguments: tuple[str, ..
     try:
         install_python_packages()
         sys.exit(run_pytest(arguments, database=database, engine=engine))
-    except SetUpFault as fault:
+    except SetupError as fault:
         sys.exit(str(fault))
     except Refusal as refusal:
         sys.exit(refusal.detail_with_hint)

@@ -11,9 +11,9 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from dmsweb.launch.doctor.containers import engine
-from dmsweb.launch.environment import say
-from dmsweb.launch.processes.logs import last_line
+from dmsweb.launch.doctor.containers import check_engine
+from dmsweb.launch.environment import print_setup_progress
+from dmsweb.launch.processes.logs import read_last_log_line
 
 START_TIMEOUT_S = 40.0
 STOP_TIMEOUT_S = 20.0
@@ -26,14 +26,14 @@ def docker_engine() -> Iterator[None]:
     """Start an engine for the duration of the block if none is running."""
     program = shutil.which("dockerd", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin")
     with contextlib.ExitStack() as stack:
-        if os.getuid() == 0 and program and not os.environ.get("DOCKER_HOST") and not engine().ok:
+        if os.getuid() == 0 and program and not os.environ.get("DOCKER_HOST") and not check_engine().ok:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="dms-dockerd-")))
             for _ in range(ATTEMPTS):
                 if process := _start(program, folder):
                     stack.callback(_stop, process)
                     break
             else:
-                say(f"dockerd does not start: {last_line(folder / 'dockerd.log')}")
+                print_setup_progress(f"dockerd does not start: {read_last_log_line(folder / 'dockerd.log')}")
         yield
 
 
@@ -46,7 +46,7 @@ def _stop(process: subprocess.Popen[bytes]) -> None:
 
 
 def _start(program: str, folder: Path) -> subprocess.Popen[bytes] | None:
-    say("starting a Docker Engine for the tests")
+    print_setup_progress("starting a Docker Engine for the tests")
     with (folder / "dockerd.log").open("ab") as log:
         process = subprocess.Popen(
             [program, "--pidfile", str(folder / "dockerd.pid")],
@@ -57,7 +57,7 @@ def _start(program: str, folder: Path) -> subprocess.Popen[bytes] | None:
         )
     until = time.monotonic() + START_TIMEOUT_S
     while time.monotonic() < until and process.poll() is None:
-        if engine().ok:
+        if check_engine().ok:
             return process
         time.sleep(0.2)
     process.kill()

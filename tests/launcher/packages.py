@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from capabilities.rules.product import ROOT
-from dmsweb.launch.environment import ensure, say
-from dmsweb.launch.optional import network_ensure
+from dmsweb.launch.environment import ensure_requirements, print_setup_progress
+from dmsweb.launch.p2p_packages import ensure_installed
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,13 +112,13 @@ CLUSTER = Path("/etc/postgresql-common/createcluster.d/dms-tests.conf")
 
 def install_dev_packages() -> None:
     """Install pytest, the linters and the type checker into the virtual environment."""
-    ensure(Path(sys.prefix), ROOT, "requirements/dev.txt")
+    ensure_requirements(Path(sys.prefix), ROOT, "requirements/dev.txt")
 
 
 def install_python_packages() -> None:
     """Install all Python packages of the tests into the virtual environment."""
     install_dev_packages()
-    failure = network_ensure(Path(sys.prefix), ROOT)
+    failure = ensure_installed(Path(sys.prefix), ROOT)
     if failure and os.environ.get("DMS_REQUIRE") == "all":
         sys.exit(f"this run may not skip the tests of libp2p, which is not installed: {failure}")
 
@@ -158,9 +158,9 @@ def _install_from_conda_forge(groups: Iterable[PackageGroup]) -> None:
     if not names:
         return
     if not shutil.which("micromamba"):
-        say(f"install micromamba: some tests need {', '.join(names)} from conda-forge")
+        print_setup_progress(f"install micromamba: some tests need {', '.join(names)} from conda-forge")
         return
-    say(f"installing {', '.join(names)} from conda-forge")
+    print_setup_progress(f"installing {', '.join(names)} from conda-forge")
     verb = "install" if CONDA_FORGE.exists() else "create"
     _run(
         ["micromamba", verb, "-y", "-q", "-p", str(CONDA_FORGE), "-c", "conda-forge", *names],
@@ -172,9 +172,11 @@ def _install_from_debian(names: list[str]) -> None:
     if not names:
         return
     if os.getuid() != 0 or not shutil.which("apt-get"):
-        say(f"some tests need these Debian packages, which only root can install: {', '.join(names)}")
+        print_setup_progress(
+            f"some tests need these Debian packages, which only root can install: {', '.join(names)}"
+        )
         return
-    say(f"installing {', '.join(names)}")
+    print_setup_progress(f"installing {', '.join(names)}")
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
     with _services_stay_off():
         _run(["apt-get", "update", "-qq"], environment)
@@ -219,7 +221,7 @@ def _run(command: list[str], environment: dict[str, str]) -> bool:
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
         words = (done.stderr or done.stdout).strip().splitlines()[-2:]
-        say(f"{' '.join(command[:2])} failed: {' '.join(words)}")
+        print_setup_progress(f"{' '.join(command[:2])} failed: {' '.join(words)}")
     return done.returncode == 0
 
 

@@ -19,7 +19,7 @@ from _pytest.assertion import rewrite
 from hypothesis.internal.constants_ast import constants_from_module
 
 from capabilities.rules.product import ROOT
-from dmsweb.launch.bytecode import ROOMS
+from dmsweb.launch.bytecode import PACKAGES
 from tests.support.suites import is_outside_suite
 
 NO_TRACE = SimpleNamespace(trace=lambda text: None)
@@ -50,7 +50,7 @@ def main(suite: str = "") -> None:
     """Share the files out among the processors, without the test modules that `suite` does not import."""
     paths = [
         path
-        for folder in (*ROOMS, "tests")
+        for folder in (*PACKAGES, "tests")
         for path in sorted((ROOT / folder).rglob("*.py"))
         if path.parent.name != "migrations" and not is_outside_suite(path, suite)
     ]

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from dmsweb.manual.contents import chapters, sources
+from dmsweb.manual.contents import load_chapters, map_page_sources
 
 FENCED = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
@@ -33,8 +33,8 @@ class Typed:
 
 def guide_pages() -> list[Path]:
     """Return the pages of the guide in the order of the contents."""
-    guide = (chapter for chapter in chapters() if chapter.title.startswith("Guide"))
-    return [sources()[entry.name] for chapter in guide for entry in chapter.entries]
+    guide = (chapter for chapter in load_chapters() if chapter.title.startswith("Guide"))
+    return [map_page_sources()[entry.name] for chapter in guide for entry in chapter.entries]
 
 
 def steps_of(page: Path) -> Iterator[Saved | Typed]:

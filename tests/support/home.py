@@ -18,7 +18,7 @@ import pytest
 
 from capabilities.config.garbage_collection import freeze_loaded_objects
 from capabilities.rules.product import ROOT
-from dmsweb.launch.assets import assets_try
+from dmsweb.launch.assets import try_update_static_assets
 from tests.launcher.pytest_run import DATABASE_VARIABLE, ROOT_VARIABLE
 
 # What a developer's shell may carry and no test may depend on.
@@ -82,7 +82,7 @@ def _prepare_checkout() -> None:
     sys.dont_write_bytecode = False
     # A shell starts a background job with SIGINT ignored. Its children inherit that, and tests press Ctrl-C.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    assets_try()
+    try_update_static_assets()
 
 
 OWNS_ROOT = ROOT_VARIABLE not in os.environ

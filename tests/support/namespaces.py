@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from dmsweb.testbed.shell import PATH, run, within
+from dmsweb.testbed.shell import PATH, build_netns_prefix, run_program
 
 CLONE_NEWNET = 0x40000000
 MOCK_PORT = 8080
@@ -62,7 +62,7 @@ class Namespace:
 
     def run(self, *command: str, stdin: str | None = None) -> str:
         """Run a command in it and return its output; raise Refusal if it fails."""
-        return run(*within(self.name), "timeout", "60", *command, stdin=stdin)
+        return run_program(*build_netns_prefix(self.name), "timeout", "60", *command, stdin=stdin)
 
     @contextmanager
     def entered(self) -> Iterator[None]:
@@ -78,7 +78,9 @@ class Namespace:
     def running(self, *command: str) -> Iterator[subprocess.Popen[bytes]]:
         """Run a program in it until the block ends."""
         with subprocess.Popen(
-            [*within(self.name), *command], stdin=subprocess.DEVNULL, env={**os.environ, "PATH": PATH}
+            [*build_netns_prefix(self.name), *command],
+            stdin=subprocess.DEVNULL,
+            env={**os.environ, "PATH": PATH},
         ) as process:
             try:
                 yield process

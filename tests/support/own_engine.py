@@ -14,7 +14,7 @@ from pathlib import Path
 import docker
 from docker.errors import DockerException
 
-from dmsweb.testbed.engine import networks_repair
+from dmsweb.testbed.engine import repair_networks
 from tests.support.require import require
 from tests.support.services import wait_for
 
@@ -56,7 +56,7 @@ class OwnEngine:
                 if self.answers():
                     return
                 assert attempt < 3, (self.folder / "engine.log").read_text()[-3000:]
-                networks_repair(self.folder / "data")
+                repair_networks(self.folder / "data")
 
     def answers(self) -> bool:
         """Say whether the daemon answers."""

@@ -10,9 +10,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from dmsweb.launch.doctor.containers import engine_socket
+from dmsweb.launch.doctor.containers import resolve_engine_socket
 
-ENGINE = engine_socket()
+ENGINE = resolve_engine_socket()
 CHUNK = 65_536
 
 

@@ -116,12 +116,12 @@ def _newer_engine(name: str) -> Callable[[], str]:
 
 
 def _redis() -> str:
-    from dmsweb.launch.broker import broker_program
-    from dmsweb.launch.report import StartFault
+    from dmsweb.launch.broker import locate_broker_program
+    from dmsweb.launch.report import StartupError
 
     try:
-        return broker_program()
-    except StartFault as fault:
+        return locate_broker_program()
+    except StartupError as fault:
         raise Missing(str(fault)) from None
 
 
@@ -156,9 +156,9 @@ def _root() -> str:
 
 
 def _cgroup() -> str:
-    from dmsweb.launch.doctor.sandbox import sandbox
+    from dmsweb.launch.doctor.sandbox import check_sandbox
 
-    check = sandbox()
+    check = check_sandbox()
     if not check.ok:
         raise Missing(check.detail)
     return check.detail
@@ -211,10 +211,10 @@ def _guest_kernel() -> str:
 
 def _testbed() -> str:
     from capabilities.rules.refusal import Refusal
-    from dmsweb.testbed.requirements import check
+    from dmsweb.testbed.requirements import require_prerequisites
 
     try:
-        check(engines=True)
+        require_prerequisites(engines=True)
     except Refusal as refusal:
         raise Missing(refusal.detail) from None
     return "namespaces and an engine for each"

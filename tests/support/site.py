@@ -76,13 +76,13 @@ class Site:
 
     def ask(self, behavior: str, **payload: Any) -> Any:
         """Invoke a behavior. What waits should use this or `read`: a command costs ten times as much."""
-        client = Client.to(Home(self.home))
+        client = Client.connect(Home(self.home))
         with client.http:
             return client.call(behavior, payload)
 
     def read(self, path: str, **params: Any) -> Any:
         """Read a resource below /api/v1."""
-        client = Client.to(Home(self.home))
+        client = Client.connect(Home(self.home))
         with client.http:
             return client.get(path, **params)
 

@@ -28,7 +28,7 @@ class StockSite(Site):
     @property
     def document(self) -> dict[str, Any]:
         """The answer of `./dms status`."""
-        return control.status(Home(self.home))
+        return control.read_site_status(Home(self.home))
 
 
 @dataclass

@@ -25,8 +25,8 @@ from typing import Any
 import pytest
 
 from capabilities.rules.version import RELEASE
-from dmsweb.testbed.rules.plan import Plan
-from dmsweb.testbed.state import loaded
+from dmsweb.testbed.rules.plan import BedLayout
+from dmsweb.testbed.state import require_running_testbed
 from tests.support import forked
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -79,9 +79,9 @@ class Bed:
     workers: tuple[BedSite, ...] = ()
 
     @property
-    def plan(self) -> Plan:
+    def plan(self) -> BedLayout:
         """What everything of it is called; without addresses."""
-        return Plan(self.folder, 0)
+        return BedLayout(self.folder, 0)
 
     def run(self, *args: str, timeout_s: float = UP_TIMEOUT_S) -> subprocess.CompletedProcess[str]:
         """Run `./dms testbed ARGS --json`, whatever comes of it."""
@@ -118,7 +118,9 @@ class Bed:
     def upgrade(self, site: BedSite) -> None:
         """Start the first site of an earlier release with this one; return when the others know its release."""
         self.cli("kill", site.name)
-        replace(loaded(self.folder), older=len(self.sites) - self.sites.index(site) - 1).save()
+        replace(
+            require_running_testbed(self.folder), older=len(self.sites) - self.sites.index(site) - 1
+        ).save()
         self.cli("start", site.name)
         for other in (one for one in self.sites if one is not site):
             site.greet(other)

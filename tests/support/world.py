@@ -23,8 +23,8 @@ import docker
 
 from dmsweb.testbed import cleanup, engine, network
 from dmsweb.testbed.lan import BEYOND, INTERNET
-from dmsweb.testbed.rules.links import Links, pair
-from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, Plan, SitePlan
+from dmsweb.testbed.rules.links import LinkConditions, make_pair
+from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, BedLayout, MachineLayout
 from dmsweb.testbed.site import kill_machine
 from tests.support.namespaces import Namespace
 from tests.support.require import require
@@ -40,7 +40,7 @@ INTERNET_NAME = "web.example"
 class Machine:
     """One machine. `plan.address` is its public address, or that of its router."""
 
-    plan: SitePlan
+    plan: MachineLayout
 
     @property
     def docker_host(self) -> str:
@@ -75,7 +75,7 @@ class Machine:
     @property
     def router6(self) -> str:
         """The router's IPv6 address."""
-        return self.plan.lan6(LAN_ROUTER)
+        return self.plan.get_lan_ipv6_address(LAN_ROUTER)
 
     def engine_restart(self) -> None:
         """Kill the engine and start it again."""
@@ -92,9 +92,9 @@ class Machine:
 class World:
     """The machines, and the hub between them."""
 
-    plan: Plan
+    plan: BedLayout
     machines: list[Machine]
-    links: Links = field(default_factory=Links)
+    links: LinkConditions = field(default_factory=LinkConditions)
 
     @property
     def internet(self) -> Namespace:
@@ -103,11 +103,11 @@ class World:
 
     def cut(self, one: Machine, other: Machine) -> None:
         """Drop all packets between two machines."""
-        self._change(self.links.cut({*self.links.cuts, pair(one.plan.name, other.plan.name)}))
+        self._change(self.links.with_cuts({*self.links.cuts, make_pair(one.plan.name, other.plan.name)}))
 
     def heal(self) -> None:
         """Restore all links."""
-        self._change(Links())
+        self._change(LinkConditions())
 
     def readdress(self, machine: Machine) -> None:
         """Give a machine, or its router, another public address. A second call gives the first one back."""
@@ -115,13 +115,13 @@ class World:
         machine.plan = self.plan.machines[machine.plan.number - 1]
         self._change(self.links)
 
-    def _change(self, links: Links) -> None:
+    def _change(self, links: LinkConditions) -> None:
         self.links = links
-        network.apply(self.plan, links)
+        network.apply_link_rules(self.plan, links)
 
 
 @contextmanager
-def name_server(site: SitePlan) -> Iterator[None]:
+def name_server(site: MachineLayout) -> Iterator[None]:
     """Run the name server of a machine's local network."""
     require("dnsmasq")
     options = ("--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--pid-file=")
@@ -136,11 +136,11 @@ def world(*nats: str, engines: bool = True) -> Iterator[World]:
     require("testbed")
     folder = Path(tempfile.mkdtemp(prefix="dms-world-"))
     kinds = {f"site{number}": nat for number, nat in enumerate(nats, 1) if nat}
-    plan = Plan(folder, len(nats), PUBLIC, nats=kinds, lans=True)
+    plan = BedLayout(folder, len(nats), PUBLIC, nats=kinds, lans=True)
     made = World(plan, [Machine(one) for one in plan.machines])
     with ExitStack() as stack:
         stack.callback(_remove, made)
-        network.make_closed(plan)
+        network.create_isolated(plan)
         for one in plan.machines:
             stack.enter_context(name_server(one))
         if engines:
@@ -154,8 +154,8 @@ def _remove(made: World) -> None:
     for machine in made.machines:
         if "client" in vars(machine):
             machine.client.close()
-    cleanup.end(network.namespaces(plan), rf"{plan.prefix}site\d+")
+    cleanup.kill_processes(network.list_namespaces(plan), rf"{plan.prefix}site\d+")
     network.remove(plan)
-    cleanup.cgroups_remove(plan.prefix)
+    cleanup.remove_cgroups(plan.prefix)
     for folder in (plan.run, plan.folder):
         shutil.rmtree(folder, ignore_errors=True)

@@ -14,7 +14,7 @@ import pytest
 
 from capabilities.config.numbers import Numbers
 from devtools.references.variables import GROUPS
-from dmsweb.cli.common.command_line import WithCommand
+from dmsweb.cli.common.command_line import PassthroughCommand
 from dmsweb.cli.help.table import ALIASES
 from dmsweb.cli.main import cli
 from tests.support.guide import guide_pages, steps_of
@@ -70,7 +70,9 @@ def test_commands_exist(page: Path) -> None:
         for at, word in enumerate(line.split()):
             if word == "--":
                 break
-            if isinstance(command, WithCommand):  # the options of the command that it runs are not its own
+            if isinstance(
+                command, PassthroughCommand
+            ):  # the options of the command that it runs are not its own
                 own = command.split(context, line.split()[at:])
                 assert not own.unknown, f"./dms{line}: {command.name} lacks one of {own.options}"
                 break

@@ -14,7 +14,7 @@ from _pytest.assertion import rewrite
 
 from capabilities.rules.product import ROOT
 from devtools import wording
-from dmsweb.launch.doctor.check import Check
+from dmsweb.launch.doctor.check import CheckResult
 from tests.launcher import engine, packages
 from tests.support import compiling
 
@@ -56,7 +56,7 @@ def test_only_missing_packages_of_the_chosen_groups_are_installed(monkeypatch: p
 
 
 def test_an_engine_that_answers_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(engine, "engine", lambda: Check("docker", True, "answers"))
+    monkeypatch.setattr(engine, "check_engine", lambda: CheckResult("docker", True, "answers"))
     monkeypatch.setattr(engine, "_start", lambda program, folder: pytest.fail("started another"))
     with engine.docker_engine():
         pass
@@ -65,7 +65,7 @@ def test_an_engine_that_answers_is_left_alone(monkeypatch: pytest.MonkeyPatch) -
 def test_an_engine_that_does_not_start_at_first_is_started_again(monkeypatch: pytest.MonkeyPatch) -> None:
     tries: list[str] = []
     monkeypatch.delenv("DOCKER_HOST", raising=False)
-    monkeypatch.setattr(engine, "engine", lambda: Check("docker", False, "nobody"))
+    monkeypatch.setattr(engine, "check_engine", lambda: CheckResult("docker", False, "nobody"))
     monkeypatch.setattr("os.getuid", lambda: 0)
     monkeypatch.setattr("shutil.which", lambda name, path=None: f"/usr/sbin/{name}")
     monkeypatch.setattr(engine, "_start", lambda program, folder: tries.append(program))

@@ -12,7 +12,7 @@ from importlib import import_module
 import pytest
 
 from capabilities.rules.product import ROOT
-from dmsweb.launch.bytecode import ROOMS
+from dmsweb.launch.bytecode import PACKAGES
 from tests.support.wheel import locked_versions
 
 pytestmark = pytest.mark.slow
@@ -38,14 +38,14 @@ def private_names(base: type) -> set[str]:
 
 
 def of_libraries(subclass: type) -> set[str]:
-    bases = (base for base in subclass.__mro__ if base.__module__.partition(".")[0] not in ROOMS)
+    bases = (base for base in subclass.__mro__ if base.__module__.partition(".")[0] not in PACKAGES)
     return {name for base in bases for name in private_names(base)}
 
 
 def test_only_the_listed_files_use_private_names_of_a_base_class() -> None:
     pytest.importorskip("libp2p")
     found = {}
-    for path in (path.relative_to(ROOT) for room in ROOMS for path in (ROOT / room).rglob("*.py")):
+    for path in (path.relative_to(ROOT) for room in PACKAGES for path in (ROOT / room).rglob("*.py")):
         for node in ast.parse((ROOT / path).read_text(encoding="utf-8")).body:
             if isinstance(node, ast.ClassDef) and node.bases and (used := PRIVATE.findall(ast.unparse(node))):
                 module = import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.manual.contents import CONTENTS, DOCS, chapters, sources
-from dmsweb.manual.pages import page_of
+from dmsweb.manual.contents import CONTENTS, DOCS, load_chapters, map_page_sources
+from dmsweb.manual.pages import load_manual_page
 from tests.support.require import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("manual-site")]
@@ -33,15 +33,15 @@ def words(markup: str) -> list[str]:
 
 def test_the_pages_have_the_order_of_help(built: Path) -> None:
     listed = re.findall(r'class="reference internal" href="([\w-]+)/"', (built / "index.html").read_text())
-    assert listed == [CONTENTS, *(entry.name for chapter in chapters() for entry in chapter.entries)]
+    assert listed == [CONTENTS, *(entry.name for chapter in load_chapters() for entry in chapter.entries)]
 
 
 def test_each_page_has_the_words_that_it_has_in_help(built: Path) -> None:
     """The two read Markdown with different libraries, which disagree about some lists and escapes."""
-    for name in sources():
+    for name in map_page_sources():
         page = (built / name / "index.html").read_text("utf-8")
         text = page.partition('itemprop="articleBody">')[2].partition("<footer>")[0]
-        assert words(text) == words(page_of(name).html), name
+        assert words(text) == words(load_manual_page(name).html), name
 
 
 def test_the_search_knows_the_sections(built: Path) -> None:
@@ -54,7 +54,9 @@ def test_the_site_loads_nothing_from_another_host(built: Path) -> None:
 
 
 def test_diagrams_are_pictures() -> None:
-    assert [name for name, path in sources().items() if "```mermaid" in path.read_text("utf-8")] == []
+    assert [
+        name for name, path in map_page_sources().items() if "```mermaid" in path.read_text("utf-8")
+    ] == []
 
 
 @pytest.mark.parametrize("source", sorted(DOCS.glob("pictures/*.dot")), ids=lambda path: path.name)

@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 
 import pytest
 
-from dmsweb.launch.bytecode import ROOMS
+from dmsweb.launch.bytecode import PACKAGES
 from tests.launcher.packages import GROUPS
 from tests.launcher.parts import list_modules, load_parts, read_source
 from tests.launcher.times import load_times
@@ -41,7 +41,7 @@ def test_the_quick_suite_is_within_its_budget(quick_modules):
 
 
 def test_the_quick_suite_has_unit_tests_of_every_package(quick_modules):
-    assert {module.split("/")[1] for module in quick_modules if module.startswith("unit/")} >= set(ROOMS)
+    assert {module.split("/")[1] for module in quick_modules if module.startswith("unit/")} >= set(PACKAGES)
 
 
 def test_each_module_belongs_to_a_part():

@@ -53,11 +53,11 @@ class Network(bootsteps.StartStopStep):
             logger.info("the packages of requirements/p2p.txt are not installed: %s", hosting.HTTPS_ONLY_TEXT)
             return
         home = settings.DMS_HOME
-        if not home.network_needed.exists():
+        if not home.network_needed_file.exists():
             # Before the look at the peers, so that a peer which comes after it leaves its demand.
-            home.network_later.touch()
+            home.network_on_demand_file.touch()
             if hosting.needs_p2p_host_at_start(self._bind) or Peer.objects.exists():
-                home.network_needed.touch()
+                home.network_needed_file.touch()
             connections.close_all()
         self._thread.start()
 
@@ -70,12 +70,12 @@ class Network(bootsteps.StartStopStep):
 
     def _run(self) -> None:
         home = settings.DMS_HOME
-        while not home.network_needed.exists():
+        while not home.network_needed_file.exists():
             if self._stop.wait(POLL_S):
                 return
             # A supervisor of this home deletes the file when it stops.
-            if not home.network_later.exists():
-                home.network_later.touch()
+            if not home.network_on_demand_file.exists():
+                home.network_on_demand_file.touch()
         lock_file_until_exit(home.path("run", "libp2p.lock"), wait=True)
         from workers.p2p.host_runner import HostRunner
 

@@ -112,7 +112,7 @@ class HostRunner:
                 await run(
                     host_settings,
                     SiteCalls(self._record_up),
-                    settings.DMS_HOME.socket(SOCKET),
+                    settings.DMS_HOME.get_socket_path(SOCKET),
                     list_addresses,
                 )
 

@@ -102,7 +102,7 @@ def _start_key_agent() -> None:
         name = agent.compute_agent_key_name(
             keystore.read_keystore(custody.get_keystore_path()), custody.read_keystore_passphrase()
         )
-        KeyHolder({name: custody.node_key()}).start(settings.DMS_HOME.socket(agent.SOCKET))
+        KeyHolder({name: custody.node_key()}).start(settings.DMS_HOME.get_socket_path(agent.SOCKET))
     except (OSError, Refusal) as error:
         logger.warning("the key agent did not start: %s", error)
 

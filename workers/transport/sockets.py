@@ -98,7 +98,7 @@ class SiteSocket:
     def _prepare_connection(self, place: str) -> tuple[str, WebSocketOptions]:
         site_address, _, pin = place.partition(PIN_MARK)
         if is_multiaddr(site_address):
-            tunnel = HostControlClient(settings.DMS_HOME.socket(SOCKET)).open_tunnel(
+            tunnel = HostControlClient(settings.DMS_HOME.get_socket_path(SOCKET)).open_tunnel(
                 site_address, self._timeout_s
             )
             return f"ws://tunnel{self._path}", self._options | WebSocketOptions(sock=tunnel, proxy=None)

@@ -28,7 +28,7 @@ DONE = b"done"
 NAME_BYTES = 32
 _RESPONSE_MAX = 256
 
-# A function that returns the path of a socket of the site: `Home.socket`.
+# A function that returns the path of a socket of the site: `Home.get_socket_path`.
 SocketLocator = Callable[[str], Path]
 
 

@@ -33,7 +33,7 @@ def extend_remote_leases(seconds: float) -> list[str]:
 
     All messages until then give such a lease, too: a file in the home tells the site's processes.
     """
-    settings.DMS_HOME.absent_until.write_text(str(time.time() + seconds))
+    settings.DMS_HOME.absent_until_file.write_text(str(time.time() + seconds))
     with ThreadPoolExecutor(MAX_THREADS, "absence") as pool:
         return sorted(
             {

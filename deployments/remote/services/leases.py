@@ -31,7 +31,7 @@ def load_part_lease(part: Part) -> PartLease:
 def _compute_lease_length_s() -> float:
     """Return the length of a lease: longer than usual before a planned absence of this site."""
     try:
-        left = float(settings.DMS_HOME.absent_until.read_text()) - time.time()
+        left = float(settings.DMS_HOME.absent_until_file.read_text()) - time.time()
     except (OSError, ValueError):
         left = 0.0
     return max(NUMBERS.job_lease_s, left)

@@ -53,8 +53,8 @@ class SecretViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Secret]):
         require_own_secret(get_caller_identity(self.request), secret)
         return {"name": secret.name, "team": str(secret.team or "")}
 
-    def identify_created_row(self, members: RequestFields, result: RequestFields) -> tuple[int, bool]:
+    def identify_created_row(self, fields: RequestFields, result: RequestFields) -> tuple[int, bool]:
         """Return the id of the stored secret, and whether there was none of its name."""
-        rows = self.get_queryset().filter(name=members["name"])
+        rows = self.get_queryset().filter(name=fields["name"])
         rows = rows.filter(Q(owner=get_caller_identity(self.request)) | Q(team__isnull=False))
         return next(row.pk for row in rows if row.full_name == result["name"]), result["new"]

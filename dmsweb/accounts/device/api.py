@@ -12,7 +12,7 @@ from rest_framework.views import APIView
 
 from capabilities.caller import get_caller_address
 from capabilities.config.numbers import NUMBERS
-from dmsweb.accounts.device.services import device_begin, device_claim
+from dmsweb.accounts.device.services import claim_device_token, start_device_login
 
 NAME_MAX = 60
 
@@ -61,10 +61,12 @@ class LoginBeginView(DeviceView):
     )
     def post(self, request: Request) -> Response:
         """Return a code, which a person confirms on the page."""
-        given = LoginBeginSerializer(data=request.data)
-        given.is_valid(raise_exception=True)
-        code = device_begin(
-            given.validated_data["Challenge"], given.validated_data["Name"], get_caller_address(request)
+        serializer = LoginBeginSerializer(data=request.data)
+        serializer.is_valid(raise_exception=True)
+        code = start_device_login(
+            serializer.validated_data["Challenge"],
+            serializer.validated_data["Name"],
+            get_caller_address(request),
         )
         page = request.build_absolute_uri(reverse("device"))
         return Response({"Code": code, "Page": page, "WaitS": NUMBERS.device_login_wait_s})
@@ -80,6 +82,6 @@ class LoginClaimView(DeviceView):
     )
     def post(self, request: Request) -> Response:
         """Return the API token once. It is empty while nobody has confirmed the login."""
-        given = LoginClaimSerializer(data=request.data)
-        given.is_valid(raise_exception=True)
-        return Response({"Token": device_claim(given.validated_data["Secret"]) or ""})
+        serializer = LoginClaimSerializer(data=request.data)
+        serializer.is_valid(raise_exception=True)
+        return Response({"Token": claim_device_token(serializer.validated_data["Secret"]) or ""})

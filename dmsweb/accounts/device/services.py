@@ -24,7 +24,7 @@ from node.actors.rules.limits import compute_rate_limit_key
 
 # Without vowels a code is no word, and no two of these letters look alike.
 LETTERS = "BCDFGHJKLMNPQRSTVWXZ"
-GROUP = 4
+CODE_GROUP_LENGTH = 4
 CHALLENGE = re.compile(r"[0-9a-f]{64}", re.ASCII)
 WAITING = Supply(
     "logins that wait for their confirmation",
@@ -34,7 +34,7 @@ WAITING = Supply(
 )
 
 
-def device_begin(challenge: str, name: str, address: str) -> str:
+def start_device_login(challenge: str, name: str, address: str) -> str:
     """Store a login and return its code; raise Refusal if the challenge is wrong or too many wait."""
     if not CHALLENGE.fullmatch(challenge):
         raise Refusal(
@@ -42,11 +42,14 @@ def device_begin(challenge: str, name: str, address: str) -> str:
         )
     now, address = timezone.now(), compute_rate_limit_key(address)
     with hold_cache_lock(WAITING.setting):
-        WAITING.require_capacity(own=_valid().filter(address=address).count(), used=_valid().count())
+        WAITING.require_capacity(
+            own=_list_unexpired_logins().filter(address=address).count(),
+            used=_list_unexpired_logins().count(),
+        )
         # Strangers begin logins, so their rows do not wait for the retention.
         DeviceLogin.objects.filter(expires_at__lte=now).delete()
         return DeviceLogin.objects.create(
-            code=_code("".join(secrets.choice(LETTERS) for _ in range(2 * GROUP))),
+            code=_format_code("".join(secrets.choice(LETTERS) for _ in range(2 * CODE_GROUP_LENGTH))),
             challenge=challenge,
             name=name,
             address=address,
@@ -54,25 +57,30 @@ def device_begin(challenge: str, name: str, address: str) -> str:
         ).code
 
 
-def device_waiting(code: str) -> DeviceLogin:
+def get_pending_device_login(code: str) -> DeviceLogin:
     """Return the login of a code, typed in any way; raise Refusal if none waits with it."""
     letters = "".join(letter for letter in code.upper() if letter.isalpha())
-    login = _valid().filter(code=_code(letters), sealed_token=None).first()
+    login = _list_unexpired_logins().filter(code=_format_code(letters), sealed_token=None).first()
     if login is None:
-        raise _unknown_code()
+        raise _build_unknown_code_refusal()
     return login
 
 
-def device_confirm(login: DeviceLogin, token: str) -> None:
+def confirm_device_login(login: DeviceLogin, token: str) -> None:
     """Keep the API token for the command line; raise Refusal if somebody has confirmed the login meanwhile."""
     sealed = custody.seal_secret(token.encode())
-    if not _valid().filter(pk=login.pk, sealed_token=None).update(sealed_token=sealed):
-        raise _unknown_code()
+    if not _list_unexpired_logins().filter(pk=login.pk, sealed_token=None).update(sealed_token=sealed):
+        raise _build_unknown_code_refusal()
 
 
-def device_claim(secret: str) -> str | None:
+def claim_device_token(secret: str) -> str | None:
     """Return the token of the login with this secret, once; None while nobody has confirmed it."""
-    login = _valid().filter(challenge=hashlib.sha256(secret.encode()).hexdigest()).order_by("pk").first()
+    login = (
+        _list_unexpired_logins()
+        .filter(challenge=hashlib.sha256(secret.encode()).hexdigest())
+        .order_by("pk")
+        .first()
+    )
     if login is not None and login.sealed_token is None:
         return None
     if login is None or not login.sealed_token or not login.delete()[0]:
@@ -85,15 +93,15 @@ def device_claim(secret: str) -> str | None:
     return custody.unseal_secret(bytes(login.sealed_token)).decode()
 
 
-def _valid() -> QuerySet[DeviceLogin]:
+def _list_unexpired_logins() -> QuerySet[DeviceLogin]:
     return DeviceLogin.objects.filter(expires_at__gt=timezone.now())
 
 
-def _code(letters: str) -> str:
-    return f"{letters[:GROUP]}-{letters[GROUP:]}"
+def _format_code(letters: str) -> str:
+    return f"{letters[:CODE_GROUP_LENGTH]}-{letters[CODE_GROUP_LENGTH:]}"
 
 
-def _unknown_code() -> Refusal:
+def _build_unknown_code_refusal() -> Refusal:
     return Refusal(
         "unknown_code",
         "no login waits with this code",

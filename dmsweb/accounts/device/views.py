@@ -9,7 +9,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_http_methods
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.device.services import device_confirm, device_waiting
+from dmsweb.accounts.device.services import confirm_device_login, get_pending_device_login
 from node.pages.requests import invoke_as_user, require_page_capabilities
 
 NEW = "/dms/token/new"
@@ -24,9 +24,9 @@ def device(request: HttpRequest) -> HttpResponse:
     code, refusal, waiting = request.POST.get("code", ""), None, None
     if request.method == "POST":
         try:
-            waiting = device_waiting(code)
+            waiting = get_pending_device_login(code)
             if "confirm" in request.POST:
-                device_confirm(
+                confirm_device_login(
                     waiting, invoke_as_user(request, NEW, {"Name": f"dms on {waiting.name}"})["Token"]
                 )
         except Refusal as error:

@@ -58,7 +58,7 @@ class InvitationRevokeRequest(Message):
     id: int = Field(alias="ID")
 
 
-def _entry(row: PersonInvitation) -> dict[str, object]:
+def _serialize_invitation(row: PersonInvitation) -> dict[str, object]:
     return {
         "ID": row.pk,
         "Name": row.name,
@@ -85,16 +85,19 @@ def user_invite(call: Call, request: InviteRequest) -> InviteResponse:
             status=409,
             hint=f"{DMS} user invite",
         )
-    row, path = invitations.invite(
+    row, path = invitations.invite_person(
         by=call.invoker, role=request.role, days=request.days, name=request.name, team=request.team
     )
-    return InviteResponse.model_validate(_entry(row) | {"Link": f"{get_site_address()}{path}"})
+    return InviteResponse.model_validate(_serialize_invitation(row) | {"Link": f"{get_site_address()}{path}"})
 
 
 @behavior("/dms/user/invitation/list", request=Empty, response=InvitationListResponse)
 def invitation_list(call: Call, request: Empty) -> InvitationListResponse:
     """List the invitations that can still be used."""
-    rows = [InvitationEntry.model_validate(_entry(row)) for row in invitations.invitations_open()]
+    rows = [
+        InvitationEntry.model_validate(_serialize_invitation(row))
+        for row in invitations.list_open_person_invitations()
+    ]
     return InvitationListResponse(invitations=rows)
 
 
@@ -107,5 +110,5 @@ def invitation_list(call: Call, request: Empty) -> InvitationListResponse:
 )
 def invitation_revoke(call: Call, request: InvitationRevokeRequest) -> Empty:
     """Withdraw an invitation."""
-    invitations.invitation_revoke(request.id)
+    invitations.revoke_person_invitation(request.id)
     return Empty()

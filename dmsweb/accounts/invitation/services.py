@@ -22,31 +22,31 @@ from capabilities.rules.refusal import Reason, Refusal, not_found
 from capabilities.rules.times import DAY_S
 from capabilities.services import ensure_user_identity
 from dmsweb.accounts.models import PersonInvitation, User
-from dmsweb.accounts.roles import may_give, role_assign, role_get
-from dmsweb.accounts.services import digest_of, user_draft, user_keep
+from dmsweb.accounts.roles import assign_role, get_role, require_can_grant
+from dmsweb.accounts.services import build_unsaved_user, hash_link_secret, save_new_user
 
 SESSION_KEY = "dms_invitation"
 
 
-def invite(
+def invite_person(
     *, by: Identity, role: str, days: float | None = None, name: str = "", team: str = ""
 ) -> tuple[PersonInvitation, str]:
     """Create an invitation; return it with the path of its link, which is not stored."""
     lifetime_s = NUMBERS.person_invitation_lifetime_s if days is None else days * DAY_S
     if not 0 < lifetime_s <= NUMBERS.person_invitation_lifetime_max_s:
-        most = NUMBERS.person_invitation_lifetime_max_s / DAY_S
-        text = f"the lifetime of an invitation must be more than 0 and at most {most:g} days"
+        max_days = NUMBERS.person_invitation_lifetime_max_s / DAY_S
+        text = f"the lifetime of an invitation must be more than 0 and at most {max_days:g} days"
         raise Refusal("invalid_request", text, status=422, reasons=(Reason("range", text, "Days"),))
-    wanted = role_get(role)
-    may_give(by, wanted.capabilities, f"the role {wanted}")
-    found = get_visible_team(by, team) if team else None
-    if found is not None:
-        require_membership_level(by, found.organisation)
+    invited_role = get_role(role)
+    require_can_grant(by, invited_role.capabilities, f"the role {invited_role}")
+    invited_team = get_visible_team(by, team) if team else None
+    if invited_team is not None:
+        require_membership_level(by, invited_team.organisation)
     secret = secrets.token_urlsafe(32)
     row = PersonInvitation.objects.create(
-        digest=digest_of(secret),
-        role=wanted,
-        team=found,
+        digest=hash_link_secret(secret),
+        role=invited_role,
+        team=invited_team,
         name=name[:150],
         created_by=by,
         expires_at=timezone.now() + timedelta(seconds=lifetime_s),
@@ -54,75 +54,77 @@ def invite(
     return row, reverse("invited", args=[secret])
 
 
-def invitations_open() -> QuerySet[PersonInvitation]:
+def list_open_person_invitations() -> QuerySet[PersonInvitation]:
     """Return the invitations that can still be used, newest first."""
     rows = PersonInvitation.objects.filter(used_at=None, expires_at__gt=timezone.now())
     return rows.select_related("role", "created_by", "team__organisation").order_by("-created_at")
 
 
-def invitation_find(secret: str) -> PersonInvitation:
+def get_invitation_by_secret(secret: str) -> PersonInvitation:
     """Return the invitation of this link; raise Refusal if it is used, expired or unknown."""
-    return invitation_known(digest_of(secret))
+    return get_invitation_by_digest(hash_link_secret(secret))
 
 
-def invitation_known(digest: str) -> PersonInvitation:
-    """Return the invitation with this digest, which a session remembers; raise Refusal as `invitation_find` does."""
+def get_invitation_by_digest(digest: str) -> PersonInvitation:
+    """Return the invitation with this digest, which a session remembers; raise Refusal as `get_invitation_by_secret` does."""
     row = (
         PersonInvitation.objects.filter(digest=digest)
         .select_related("role", "created_by__user", "team__organisation")
         .first()
     )
     if row is None:
-        raise _spent("this invitation is not known here, or has been withdrawn")
+        raise _build_spent_refusal("this invitation is not known here, or has been withdrawn")
     if row.used_at is not None:
-        raise _spent("this invitation has been used")
+        raise _build_spent_refusal("this invitation has been used")
     if row.created_by is not None and row.created_by.is_disabled:
-        raise _spent("the account that made this invitation is disabled")
+        raise _build_spent_refusal("the account that made this invitation is disabled")
     if row.team is not None and row.created_by is not None:
         organisation = row.team.organisation
         if get_membership_level(row.created_by, organisation) not in MANAGERS:
-            raise _spent(f"the person who made this invitation no longer manages {organisation}")
+            raise _build_spent_refusal(
+                f"the person who made this invitation no longer manages {organisation}"
+            )
     if row.expires_at <= timezone.now():
-        raise _spent(f"this invitation ended at {row.expires_at:%Y-%m-%d %H:%M} UTC")
+        raise _build_spent_refusal(f"this invitation ended at {row.expires_at:%Y-%m-%d %H:%M} UTC")
     return row
 
 
-def invitation_accept(secret: str, name: str, password: str) -> User:
+def accept_person_invitation(secret: str, name: str, password: str) -> User:
     """Create the account of an invitation. If two people use the link at once, only one gets an account."""
-    invitation_find(secret)
-    draft = user_draft(name, password)
+    get_invitation_by_secret(secret)
+    draft = build_unsaved_user(name, password)
     with transaction.atomic():
-        row = invitation_find(secret)
-        user = user_keep(draft, role=row.role.name, by=row.created_by)
-        _use_up(row, user)
+        row = get_invitation_by_secret(secret)
+        user = save_new_user(draft, role=row.role.name, by=row.created_by)
+        _consume_invitation(row, user)
     return user
 
 
-def invitation_spend(digest: str, user: User) -> None:
+def redeem_invitation_for_user(digest: str, user: User) -> None:
     """Use up an invitation for an account that a login through an identity provider has created."""
     with transaction.atomic():
-        row = invitation_known(digest)
-        role_assign(user, row.role.name, by=row.created_by)
-        _use_up(row, user)
+        row = get_invitation_by_digest(digest)
+        assign_role(user, row.role.name, by=row.created_by)
+        _consume_invitation(row, user)
 
 
-def invitation_revoke(pk: int) -> None:
+def revoke_person_invitation(pk: int) -> None:
     """Withdraw an invitation."""
-    if not invitations_open().filter(pk=pk).order_by().delete()[0]:
+    if not list_open_person_invitations().filter(pk=pk).order_by().delete()[0]:
         raise not_found("invitation", pk)
 
 
-def _use_up(row: PersonInvitation, user: User) -> None:
+def _consume_invitation(row: PersonInvitation, user: User) -> None:
     open_ = PersonInvitation.objects.filter(pk=row.pk, used_at=None)
     if open_.update(used_at=timezone.now(), used_by=user) != 1:
-        raise _spent("this invitation has been used")
+        raise _build_spent_refusal("this invitation has been used")
     if row.team is not None:
         identity = ensure_user_identity(user)
         Membership.objects.get_or_create(organisation=row.team.organisation, identity=identity)
         TeamMembership.objects.get_or_create(team=row.team, identity=identity, defaults={"role": row.role})
 
 
-def _spent(detail: str) -> Refusal:
+def _build_spent_refusal(detail: str) -> Refusal:
     return Refusal(
         "invitation_spent", detail, status=403, hint="ask the person who invited you for a new one"
     )

@@ -14,9 +14,13 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.people.rules import describe_role
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.invitation.services import SESSION_KEY, invitation_accept, invitation_find
-from dmsweb.accounts.login.views import BACKEND, remember_login, too_many
-from dmsweb.accounts.openid.provider import provider_name
+from dmsweb.accounts.invitation.services import (
+    SESSION_KEY,
+    accept_person_invitation,
+    get_invitation_by_secret,
+)
+from dmsweb.accounts.login.views import BACKEND, record_login_session, too_many
+from dmsweb.accounts.openid.provider import load_login_provider_name
 
 
 @never_cache
@@ -26,7 +30,7 @@ def invited(request: HttpRequest, secret: str) -> HttpResponse:
     """Show the invitation; a POST creates the account and logs it in."""
     refusal: Refusal | None = None
     try:
-        row = invitation_find(secret)
+        row = get_invitation_by_secret(secret)
     except Refusal as spent:
         return render(request, "pages/invited.html", {"refusal": spent}, status=spent.status)
     request.session[SESSION_KEY] = row.digest
@@ -34,21 +38,23 @@ def invited(request: HttpRequest, secret: str) -> HttpResponse:
         if not consume(request, action="signup"):
             return too_many(request)
         try:
-            user = invitation_accept(secret, request.POST.get("name", ""), request.POST.get("password", ""))
-        except Refusal as wrong:
-            if wrong.status == HTTPStatus.TOO_MANY_REQUESTS:
-                return too_many(request, wrong)
-            refusal = wrong
+            user = accept_person_invitation(
+                secret, request.POST.get("name", ""), request.POST.get("password", "")
+            )
+        except Refusal as error:
+            if error.status == HTTPStatus.TOO_MANY_REQUESTS:
+                return too_many(request, error)
+            refusal = error
         else:
             request.session.pop(SESSION_KEY, None)
             login(request, user, backend=BACKEND)
-            remember_login(request)
+            record_login_session(request)
             return redirect("overview")
     context = {
         "invitation": row,
         "about": describe_role(row.role.name, row.role.title),
         "refusal": refusal,
         "name": request.POST.get("name", row.name),
-        "provider": provider_name(),
+        "provider": load_login_provider_name(),
     }
     return render(request, "pages/invited.html", context, status=refusal.status if refusal else 200)

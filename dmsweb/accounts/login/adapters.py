@@ -23,16 +23,20 @@ from django.utils.http import url_has_allowed_host_and_scheme
 from capabilities.caller import get_caller_address
 from capabilities.key import custody
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.invitation.services import SESSION_KEY, invitation_known, invitation_spend
-from dmsweb.accounts.mail import mail_sender, mails
+from dmsweb.accounts.invitation.services import (
+    SESSION_KEY,
+    get_invitation_by_digest,
+    redeem_invitation_for_user,
+)
+from dmsweb.accounts.mail import can_send_mail, resolve_mail_sender
 from dmsweb.accounts.models import User
-from dmsweb.accounts.openid.adapter import CheckedProvider, provider_failed
-from dmsweb.accounts.openid.provider import stored_app
-from dmsweb.origins import origin_of, own_origins
-from dmsweb.site.values import Values
+from dmsweb.accounts.openid.adapter import CheckedProvider, render_provider_failure
+from dmsweb.accounts.openid.provider import find_stored_social_app
+from dmsweb.origins import list_own_origins, parse_origin
+from dmsweb.site.values import EffectiveSettings
 
-LETTER_SENT = "account/messages/email_confirmation_sent.txt"
-NO_LETTER = "This site sends no e-mail. It saved the address, but cannot verify it."
+EMAIL_SENT_TEMPLATE = "account/messages/email_confirmation_sent.txt"
+NO_EMAIL_MESSAGE = "This site sends no e-mail. It saved the address, but cannot verify it."
 UNKNOWN_ADDRESS = "0.0.0.0"  # a client on a unix socket has no address
 FACTOR = b"dms:second-factor:1"
 SEALED = "sealed:"
@@ -51,7 +55,7 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]
 
     def get_from_email(self) -> str:
         """Return the sender that the site's settings name."""
-        return mail_sender(Values())
+        return resolve_mail_sender(EffectiveSettings())
 
     def pre_authenticate(self, request: HttpRequest, **credentials: Any) -> None:
         """Count the attempt for its account. The library counts for each Host header, whose port the client chooses."""
@@ -64,14 +68,16 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]
         if not url:
             return False
         request = context.request
-        own = own_origins(request.get_host(), secure=request.is_secure())
+        own = list_own_origins(request.get_host(), secure=request.is_secure())
         try:
-            named = urlsplit(url).netloc
+            netloc = urlsplit(url).netloc
         except ValueError:
             return False
-        places = {named} if origin_of(urljoin(request.build_absolute_uri("/"), url)) in own else set()
+        allowed_hosts = (
+            {netloc} if parse_origin(urljoin(request.build_absolute_uri("/"), url)) in own else set()
+        )
         # Django refuses long addresses. The query, which may hold a long path of a service, cannot change the host.
-        return url_has_allowed_host_and_scheme(url.partition("?")[0], allowed_hosts=places)
+        return url_has_allowed_host_and_scheme(url.partition("?")[0], allowed_hosts=allowed_hosts)
 
     def add_message(
         self,
@@ -83,8 +89,8 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]
         message: str | None = None,
     ) -> None:
         """Add a message; replace "e-mail sent" on a site that sends no e-mail."""
-        if message_template == LETTER_SENT and not mails():
-            level, message = WARNING, NO_LETTER
+        if message_template == EMAIL_SENT_TEMPLATE and not can_send_mail():
+            level, message = WARNING, NO_EMAIL_MESSAGE
         super().add_message(request, level, message_template, message_context, extra_tags, message)
 
     def get_reauthentication_methods(self, user: Any) -> list[dict[str, Any]]:
@@ -120,18 +126,18 @@ class SocialAdapter(DefaultSocialAccountAdapter):  # type: ignore[misc]
         self, request: HttpRequest, provider: str | None = None, client_id: str | None = None
     ) -> list[SocialApp]:
         """Return the providers that match, with the one that the site has stored."""
-        found: list[SocialApp] = super().list_apps(request, provider, client_id)
-        app = stored_app()
+        apps: list[SocialApp] = super().list_apps(request, provider, client_id)
+        app = find_stored_social_app()
         if app and provider in (None, app.provider, app.provider_id) and client_id in (None, app.client_id):
-            found.append(app)
-        return found
+            apps.append(app)
+        return apps
 
     def get_provider(self, request: HttpRequest, provider: str, client_id: str | None = None) -> Any:
         """Return the provider with this site's stricter checks."""
-        found = super().get_provider(request, provider, client_id)
-        if isinstance(found, OpenIDConnectProvider):
-            return CheckedProvider(request, app=found.app)
-        return found
+        default_provider = super().get_provider(request, provider, client_id)
+        if isinstance(default_provider, OpenIDConnectProvider):
+            return CheckedProvider(request, app=default_provider.app)
+        return default_provider
 
     def on_authentication_error(
         self,
@@ -142,15 +148,17 @@ class SocialAdapter(DefaultSocialAccountAdapter):  # type: ignore[misc]
         extra_context: dict[str, object] | None = None,
     ) -> None:
         """Show the page that explains why the login failed."""
-        known = "callback_view" not in (extra_context or {}) or "state" in (extra_context or {})
+        started_here = "callback_view" not in (extra_context or {}) or "state" in (extra_context or {})
         raise ImmediateHttpResponse(
-            provider_failed(request, provider.name, error=error, exception=exception, began_here=known)
+            render_provider_failure(
+                request, provider.name, error=error, exception=exception, started_here=started_here
+            )
         )
 
     def is_open_for_signup(self, request: HttpRequest, sociallogin: Any) -> bool:
         """Say whether the browser's session has a valid invitation."""
         try:
-            invitation_known(request.session.get(SESSION_KEY, ""))
+            get_invitation_by_digest(request.session.get(SESSION_KEY, ""))
         except Refusal:
             return False
         return True
@@ -159,19 +167,21 @@ class SocialAdapter(DefaultSocialAccountAdapter):  # type: ignore[misc]
         """Create the account with the role and team of the invitation."""
         try:
             with transaction.atomic():
-                _name(sociallogin.user, invitation_known(request.session.get(SESSION_KEY, "")).name)
+                _fill_missing_username(
+                    sociallogin.user, get_invitation_by_digest(request.session.get(SESSION_KEY, "")).name
+                )
                 user = super().save_user(request, sociallogin, form)
-                invitation_spend(request.session.get(SESSION_KEY, ""), user)
+                redeem_invitation_for_user(request.session.get(SESSION_KEY, ""), user)
         except Refusal as refusal:
             # Somebody else has used the invitation, or the person who made it may no longer give this role.
             context = {"refusal": refusal}
-            answer = render(request, "pages/invited.html", context, status=refusal.status)
-            raise ImmediateHttpResponse(answer) from refusal
+            response = render(request, "pages/invited.html", context, status=refusal.status)
+            raise ImmediateHttpResponse(response) from refusal
         request.session.pop(SESSION_KEY, None)
         return user
 
 
-def _name(user: User, offered: str) -> None:
+def _fill_missing_username(user: User, offered: str) -> None:
     """Take the name from the invitation if the provider gave no usable one."""
     if not user.username and offered and not User.objects.filter(username__iexact=offered).exists():
         user.username = offered

@@ -10,15 +10,22 @@ from allauth.account import views as account
 from django.urls import URLPattern, URLResolver, include, path, re_path
 
 from dmsweb.accounts.invitation.views import invited
-from dmsweb.accounts.login.views import Forgotten, ForgottenSent, Login, Logins, login_link, security
+from dmsweb.accounts.login.views import (
+    ForgottenPasswordSentView,
+    ForgottenPasswordView,
+    LoginListView,
+    PasswordLoginView,
+    login_link,
+    security,
+)
 from dmsweb.accounts.openid.logout import provider_logout
 from dmsweb.accounts.openid.views import provider_callback, provider_login
 from dmsweb.accounts.password.middleware import checks_password
 
 RESET_KEY = r"^account/password/reset/key/(?P<uidb36>[0-9A-Za-z]+)-(?P<key>.+)/$"
 urlpatterns: list[URLPattern | URLResolver] = [
-    path("login/", checks_password(Login.as_view()), name="login"),
-    path("login/", checks_password(Login.as_view()), name="account_login"),
+    path("login/", checks_password(PasswordLoginView.as_view()), name="login"),
+    path("login/", checks_password(PasswordLoginView.as_view()), name="account_login"),
     path("login/link/<str:token>", login_link, name="login-link"),
     path("invited/<str:secret>/", checks_password(invited), name="invited"),
     path("logout/", account.logout, name="logout"),
@@ -40,8 +47,12 @@ urlpatterns: list[URLPattern | URLResolver] = [
         "account/password/change/", checks_password(account.password_change), name="account_change_password"
     ),
     path("account/password/set/", checks_password(account.password_set), name="account_set_password"),
-    path("account/password/reset/", Forgotten.as_view(), name="account_reset_password"),
-    path("account/password/reset/sent/", ForgottenSent.as_view(), name="account_reset_password_done"),
+    path("account/password/reset/", ForgottenPasswordView.as_view(), name="account_reset_password"),
+    path(
+        "account/password/reset/sent/",
+        ForgottenPasswordSentView.as_view(),
+        name="account_reset_password_done",
+    ),
     re_path(
         RESET_KEY, checks_password(account.password_reset_from_key), name="account_reset_password_from_key"
     ),
@@ -51,7 +62,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
         name="account_reset_password_from_key_done",
     ),
     path("account/2fa/", include("allauth.mfa.urls")),
-    path("account/logins/", Logins.as_view(), name="usersessions_list"),
+    path("account/logins/", LoginListView.as_view(), name="usersessions_list"),
     path("account/connections/", include("allauth.socialaccount.urls")),
     path("account/oidc/<str:provider_id>/login/", provider_login, name="openid_connect_login"),
     path("account/oidc/<str:provider_id>/logout/", provider_logout, name="openid_connect_logout"),

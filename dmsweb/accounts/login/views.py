@@ -18,16 +18,16 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_http_methods, require_safe
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.mail import mails
-from dmsweb.accounts.openid.provider import provider_name
-from dmsweb.accounts.services import login_link_use
+from dmsweb.accounts.mail import can_send_mail
+from dmsweb.accounts.openid.provider import load_login_provider_name
+from dmsweb.accounts.services import redeem_login_link
 
 LIMITED_WAIT_S = 60  # the limits of login attempts count by the minute
 
 BACKEND = "django.contrib.auth.backends.ModelBackend"
 
 
-class Login(LoginView):  # type: ignore[misc]
+class PasswordLoginView(LoginView):  # type: ignore[misc]
     """The login with name and password; the number of attempts is limited."""
 
     template_name = "pages/login.html"
@@ -44,7 +44,7 @@ class Login(LoginView):  # type: ignore[misc]
     def get_context_data(self, **kwargs: Any) -> dict[str, Any]:
         """Add the name of the identity provider, if there is one."""
         context: dict[str, object] = super().get_context_data(**kwargs)
-        return context | {"provider": provider_name()}
+        return context | {"provider": load_login_provider_name()}
 
 
 def too_many(request: HttpRequest, refusal: Refusal | None = None) -> HttpResponse:
@@ -52,12 +52,12 @@ def too_many(request: HttpRequest, refusal: Refusal | None = None) -> HttpRespon
     wait_s = refusal.members["retry_after_s"] if refusal is not None else LIMITED_WAIT_S
     text = refusal.detail if refusal is not None else "too many login attempts"
     context = {"text": text, "wait_s": wait_s}
-    answer = render(request, "429.html", context, status=HTTPStatus.TOO_MANY_REQUESTS)
-    answer.headers["Retry-After"] = str(wait_s)
-    return answer
+    response = render(request, "429.html", context, status=HTTPStatus.TOO_MANY_REQUESTS)
+    response.headers["Retry-After"] = str(wait_s)
+    return response
 
 
-def remember_login(request: HttpRequest) -> None:
+def record_login_session(request: HttpRequest) -> None:
     """Add a login that did not use the login page to the person's list of logins."""
     UserSession.objects.create_from_request(request)
 
@@ -69,11 +69,11 @@ def login_link(request: HttpRequest, token: str) -> HttpResponse:
     if request.method != "POST":
         return render(request, "pages/login_link.html")
     try:
-        user = login_link_use(token)
+        user = redeem_login_link(token)
     except Refusal as refusal:
         return render(request, "pages/login_link.html", {"refusal": refusal}, status=refusal.status)
     login(request, user, backend=BACKEND)
-    remember_login(request)
+    record_login_session(request)
     return redirect("overview")
 
 
@@ -84,30 +84,34 @@ PK_DIGITS = 19  # the number of digits of the largest integer in a database
 @login_required
 def security(request: HttpRequest) -> HttpResponse:
     """Show how the person can log in, with links to change it."""
-    held = list(Authenticator.objects.filter(user_id=request.user.pk).values_list("type", flat=True))
+    factor_types = list(Authenticator.objects.filter(user_id=request.user.pk).values_list("type", flat=True))
     context = {
         "has_password": getattr(request.user, "has_usable_password", bool)(),
-        "totp": Authenticator.Type.TOTP in held,
-        "keys": held.count(Authenticator.Type.WEBAUTHN),
-        "codes": Authenticator.Type.RECOVERY_CODES in held,
-        "provider": provider_name(),
+        "totp": Authenticator.Type.TOTP in factor_types,
+        "keys": factor_types.count(Authenticator.Type.WEBAUTHN),
+        "codes": Authenticator.Type.RECOVERY_CODES in factor_types,
+        "provider": load_login_provider_name(),
         "email": getattr(request.user, "email", ""),
-        "mails": mails(),
+        "mails": can_send_mail(),
     }
     return render(request, "pages/security.html", context)
 
 
-class Logins(ListUserSessionsView):  # type: ignore[misc]
+class LoginListView(ListUserSessionsView):  # type: ignore[misc]
     """The logins of a person. A POST ends the one that it names, or all others, with their open sockets."""
 
     def post(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         """End the login that the form names, or all others."""
-        wanted = request.POST.get("login", "")
-        if not wanted:
-            answer: HttpResponse = super().post(request, *args, **kwargs)
-            return answer
-        own = UserSession.objects.filter(user_id=request.user.pk)
-        login = own.filter(pk=int(wanted)).first() if wanted.isdecimal() and len(wanted) < PK_DIGITS else None
+        login_id = request.POST.get("login", "")
+        if not login_id:
+            response: HttpResponse = super().post(request, *args, **kwargs)
+            return response
+        sessions = UserSession.objects.filter(user_id=request.user.pk)
+        login = (
+            sessions.filter(pk=int(login_id)).first()
+            if login_id.isdecimal() and len(login_id) < PK_DIGITS
+            else None
+        )
         if login is None:
             messages.info(request, "That login has already ended.")
             return redirect("usersessions_list")
@@ -116,18 +120,18 @@ class Logins(ListUserSessionsView):  # type: ignore[misc]
         return redirect("usersessions_list")
 
 
-class _Mailed:
+class _MailContextMixin:
     """A page that depends on whether this site can send e-mail."""
 
     def get_context_data(self, **kwargs: Any) -> dict[str, Any]:
         """Add `mails`, so that the page does not promise an e-mail that is never sent."""
         context: dict[str, object] = super().get_context_data(**kwargs)  # type: ignore[misc]
-        return context | {"mails": mails()}
+        return context | {"mails": can_send_mail()}
 
 
-class Forgotten(_Mailed, PasswordResetView):  # type: ignore[misc]
+class ForgottenPasswordView(_MailContextMixin, PasswordResetView):  # type: ignore[misc]
     """The page that requests an e-mail with a link to reset the password."""
 
 
-class ForgottenSent(_Mailed, PasswordResetDoneView):  # type: ignore[misc]
+class ForgottenPasswordSentView(_MailContextMixin, PasswordResetDoneView):  # type: ignore[misc]
     """The page after that request."""

@@ -19,11 +19,17 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry, Identity, Membership, Team, TeamMembership
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity, record_audit_entry
-from dmsweb.accounts.live import identity_changed
+from dmsweb.accounts.live import announce_identity_change
 from dmsweb.accounts.models import User
-from dmsweb.accounts.openid.provider import PROVIDER, provider_groups
-from dmsweb.accounts.openid.rules.groups import EVERYBODY, for_everybody, groups_in, role_for, teams_for
-from dmsweb.accounts.roles import role_assign, role_get, role_of
+from dmsweb.accounts.openid.provider import PROVIDER, load_group_settings
+from dmsweb.accounts.openid.rules.groups import (
+    EVERYBODY,
+    extract_groups,
+    resolve_site_role,
+    resolve_team_roles,
+    select_fallback_rules,
+)
+from dmsweb.accounts.roles import assign_role, get_role, get_role_name
 
 logger = logging.getLogger(__name__)
 GROUPS = "/dms/me/provider/groups"
@@ -31,46 +37,55 @@ ENDED = "/dms/me/provider/logout"
 
 
 @receiver(user_logged_in)
-def provider_logged_in(request: HttpRequest, user: User, sociallogin: Any = None, **_: Any) -> None:
+def on_provider_login(request: HttpRequest, user: User, sociallogin: Any = None, **_: Any) -> None:
     """Apply the person's groups, and note which login at the provider this one follows from."""
     if sociallogin is None or sociallogin.account.provider != PROVIDER:
         return
-    told = sociallogin.account.extra_data
-    meant = provider_groups()
-    if meant.rules:
-        groups = groups_in(told, meant.claim, omits_empty=meant.omits_empty)
-        groups_apply(user, groups, get_caller_address(request))
+    provider_data = sociallogin.account.extra_data
+    group_settings = load_group_settings()
+    if group_settings.rules:
+        groups = extract_groups(provider_data, group_settings.claim, omits_empty=group_settings.omits_empty)
+        apply_provider_groups(user, groups, get_caller_address(request))
     # The login ends after this time, because not every provider announces that it has locked somebody out.
     request.session.set_expiry(timezone.now() + timedelta(seconds=NUMBERS.oidc_login_max_s))
     UserSession.objects.create_from_request(request)
-    follows = {"sub": sociallogin.account.uid, "sid": str(told.get("id_token", {}).get("sid", ""))}
-    UserSession.objects.filter(session_key=request.session.session_key).update(data={PROVIDER: follows})
+    provider_session = {
+        "sub": sociallogin.account.uid,
+        "sid": str(provider_data.get("id_token", {}).get("sid", "")),
+    }
+    UserSession.objects.filter(session_key=request.session.session_key).update(
+        data={PROVIDER: provider_session}
+    )
 
 
-def groups_apply(user: User, groups: frozenset[str] | None, address: str) -> None:
+def apply_provider_groups(user: User, groups: frozenset[str] | None, address: str) -> None:
     """Give the person the role and the teams of their groups. What cannot be given is logged and left out.
 
     If the groups are unknown (None), the person loses nothing.
     """
-    identity, meant = ensure_user_identity(user), provider_groups()
-    rules = meant.rules
+    identity, group_settings = ensure_user_identity(user), load_group_settings()
+    rules = group_settings.rules
     if groups is None:
         if any(rule.group != EVERYBODY for rule in rules):
             text = (
                 "the identity provider sent no list of groups in the claim %s: %s keeps their role and teams"
             )
-            logger.warning(text, meant.claim, user)
+            logger.warning(text, group_settings.claim, user)
         places = TeamMembership.objects.filter(identity=identity).select_related("team__organisation")
-        rules = tuple(for_everybody(rules, role_of(identity), {str(place.team) for place in places}))
+        rules = tuple(
+            select_fallback_rules(rules, get_role_name(identity), {str(place.team) for place in places})
+        )
         groups = frozenset()
     with record_changes() as recorder, transaction.atomic():
-        role = role_for(rules, groups)
-        if role is not None and role != role_of(identity):
-            _attempt(lambda: role_assign(user, role), f"the role {role} for {user}")
-        for name, place in teams_for(rules, groups).items():
-            _attempt(lambda name=name, place=place: _team(identity, name, place), f"{name} for {user}")
+        role = resolve_site_role(rules, groups)
+        if role is not None and role != get_role_name(identity):
+            _apply_or_log_refusal(lambda: assign_role(user, role), f"the role {role} for {user}")
+        for name, place in resolve_team_roles(rules, groups).items():
+            _apply_or_log_refusal(
+                lambda name=name, place=place: _set_team_role(identity, name, place), f"{name} for {user}"
+            )
     if changes := recorder.document():
-        identity_changed(identity)
+        announce_identity_change(identity)
         record_audit_entry(
             actor=identity.did,
             path=GROUPS,
@@ -82,10 +97,10 @@ def groups_apply(user: User, groups: frozenset[str] | None, address: str) -> Non
         )
 
 
-def logins_end(sub: str, sid: str) -> int:
+def revoke_provider_logins(sub: str, sid: str) -> int:
     """End the logins that follow from a login at the provider, or all of a person's if `sid` is empty."""
-    wanted = {f"data__{PROVIDER}__{name}": value for name, value in (("sub", sub), ("sid", sid)) if value}
-    logins = list(UserSession.objects.filter(**wanted).select_related("user")) if wanted else []
+    filters = {f"data__{PROVIDER}__{name}": value for name, value in (("sub", sub), ("sid", sid)) if value}
+    logins = list(UserSession.objects.filter(**filters).select_related("user")) if filters else []
     for login in logins:
         login.end()
     for user in {login.user for login in logins}:
@@ -99,22 +114,24 @@ def logins_end(sub: str, sid: str) -> int:
     return len(logins)
 
 
-def _team(identity: Identity, name: str, role: str | None) -> None:
+def _set_team_role(identity: Identity, name: str, role: str | None) -> None:
     organisation, _, team = name.partition("/")
-    found = Team.objects.filter(organisation__name=organisation, name=team).first()
-    if found is None:
+    team_row = Team.objects.filter(organisation__name=organisation, name=team).first()
+    if team_row is None:
         raise Refusal("not_found", f"there is no team {name}", status=404)
     if role is None:
-        TeamMembership.objects.filter(team=found, identity=identity).delete()
+        TeamMembership.objects.filter(team=team_row, identity=identity).delete()
         return
-    Membership.objects.get_or_create(organisation=found.organisation, identity=identity)
-    present = TeamMembership.objects.filter(team=found, identity=identity).select_related("role").first()
-    if present is None or present.role.name != role:
-        values = {"role": role_get(role)}
-        TeamMembership.objects.update_or_create(team=found, identity=identity, defaults=values)
+    Membership.objects.get_or_create(organisation=team_row.organisation, identity=identity)
+    membership = (
+        TeamMembership.objects.filter(team=team_row, identity=identity).select_related("role").first()
+    )
+    if membership is None or membership.role.name != role:
+        values = {"role": get_role(role)}
+        TeamMembership.objects.update_or_create(team=team_row, identity=identity, defaults=values)
 
 
-def _attempt(step: Any, what: str) -> None:
+def _apply_or_log_refusal(step: Any, what: str) -> None:
     try:
         with transaction.atomic():
             step()

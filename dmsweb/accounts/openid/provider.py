@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from allauth.socialaccount.models import SocialApp
 from django.conf import settings
 
-from dmsweb.accounts.openid.rules.groups import GroupRule, group_rules
-from dmsweb.site.values import Values, from_environment
+from dmsweb.accounts.openid.rules.groups import GroupRule, parse_group_rules
+from dmsweb.site.values import EffectiveSettings, is_set_by_environment
 
 PROVIDER = "oidc"
 
 
 @dataclass(frozen=True, slots=True)
-class Groups:
+class GroupSettings:
     """The `rules` for the provider's groups, the `claim` that has them, and whether it omits an empty list."""
 
     rules: tuple[GroupRule, ...]
@@ -22,26 +22,28 @@ class Groups:
     omits_empty: bool
 
 
-def provider_name() -> str:
+def load_login_provider_name() -> str:
     """Return the provider's name for the login page; empty if the site has none."""
     if settings.OIDC_NAME:
         return str(settings.OIDC_NAME)
-    values = Values()
+    values = EffectiveSettings()
     return values.text("login_name") if values.has("login_issuer") else ""
 
 
-def provider_groups() -> Groups:
+def load_group_settings() -> GroupSettings:
     """Return what the provider's groups mean at this site."""
     if settings.OIDC_NAME:
-        return Groups(settings.OIDC_GROUPS, settings.OIDC_GROUPS_CLAIM, settings.OIDC_OMITS_EMPTY_GROUPS)
-    values = Values()
-    rules = group_rules(values.text("login_groups"))
-    return Groups(rules, values.text("login_groups_claim"), bool(values["login_omits_empty_groups"]))
+        return GroupSettings(
+            settings.OIDC_GROUPS, settings.OIDC_GROUPS_CLAIM, settings.OIDC_OMITS_EMPTY_GROUPS
+        )
+    values = EffectiveSettings()
+    rules = parse_group_rules(values.text("login_groups"))
+    return GroupSettings(rules, values.text("login_groups_claim"), bool(values["login_omits_empty_groups"]))
 
 
-def stored_app() -> SocialApp | None:
+def find_stored_social_app() -> SocialApp | None:
     """Return the stored provider as django-allauth describes one. That library finds the environment's by itself."""
-    if from_environment("login_issuer") or not (values := Values()).has("login_issuer"):
+    if is_set_by_environment("login_issuer") or not (values := EffectiveSettings()).has("login_issuer"):
         return None
     return SocialApp(
         provider="openid_connect",

@@ -16,16 +16,24 @@ from typing import Any
 
 from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.limits.buckets import SharedBuckets
-from dmsweb.api.limits import Application, Receive, Scope, Send, body_of, in_time, replayed
+from dmsweb.api.limits import (
+    Application,
+    Receive,
+    Scope,
+    Send,
+    read_asgi_body,
+    read_with_timeout,
+    replay_body,
+)
 from node.actors.rules.limits import compute_rate_limit_key
 
 MINUTE_S = 60.0
 # The part of the places that an address cannot take once it has used up its own places.
-KEPT = 0.75
+RESERVED_FRACTION = 0.75
 REDIRECTS = range(300, 400)
 
 
-class Places:
+class PasswordCheckQueue:
     """The site's queue of password checks, for one event loop.
 
     `password_checks_at_once` attempts run or wait; one begins every 1 / `password_checks_per_s` seconds. The pace and
@@ -33,32 +41,32 @@ class Places:
     """
 
     def __init__(self, numbers: Numbers = NUMBERS, clock: Callable[[], float] = time.time) -> None:
-        self._most = numbers.password_checks_at_once
+        self._max_slots = numbers.password_checks_at_once
         # Each attempt that waits, in any process, has spent a token in advance.
         self._pace = SharedBuckets("passwords", numbers.password_checks_per_s, 1, clock)
         self._addresses = SharedBuckets("attempts", 1 / MINUTE_S, numbers.password_checks_of_address, clock)
         self._taken = 0
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
-    async def take(self, address: str) -> float | None:
+    async def acquire_slot(self, address: str) -> float | None:
         """Take a place; return the seconds until the attempt may begin, or None if there is no place."""
         key = compute_rate_limit_key(address)
-        async with self._turn:
+        async with self._lock:
             used = min(1.0, 1 - self._addresses.estimate_remaining(key) / self._addresses.burst)
-            places = math.ceil(self._most * (1 - KEPT * used))
+            places = math.ceil(self._max_slots * (1 - RESERVED_FRACTION * used))
             if self._taken >= places or self._pace.estimate_remaining() < 1 - places:
                 return None
-            wait_s = await asyncio.to_thread(self._queue, key, places)
+            wait_s = await asyncio.to_thread(self._spend_tokens, key, places)
             self._taken += wait_s is not None
             return wait_s
 
-    def _queue(self, key: str, places: int) -> float | None:
+    def _spend_tokens(self, key: str, places: int) -> float | None:
         wait_s = self._pace.spend(needs=1 - places)
         if wait_s is not None:
             self._addresses.spend(key)
         return wait_s
 
-    def leave(self) -> None:
+    def release_slot(self) -> None:
         """Give the place back."""
         self._taken -= 1
 
@@ -77,10 +85,10 @@ class PasswordGate:
         answer: Callable[[], tuple[list[tuple[bytes, bytes]], bytes]],
         numbers: Numbers = NUMBERS,
     ) -> None:
-        self._application, self._checks, self._answer = application, checks, answer
-        self._least_s = numbers.password_refusal_min_s
+        self._application, self._checks, self._build_refusal = application, checks, answer
+        self._min_refusal_s = numbers.password_refusal_min_s
         self._body_s = numbers.request_body_timeout_s
-        self._places = Places(numbers)
+        self._queue = PasswordCheckQueue(numbers)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass on requests that check no password, and as many of the others as the limits allow."""
@@ -88,29 +96,31 @@ class PasswordGate:
             await self._application(scope, receive, send)
             return
         # Read the body before taking a place: a client that sends half a request would otherwise keep the place.
-        body = await in_time(body_of(receive), self._body_s)
+        body = await read_with_timeout(read_asgi_body(receive), self._body_s)
         if body is None:
             return
-        wait_s = await self._places.take(str((scope.get("client") or ("",))[0]))
+        wait_s = await self._queue.acquire_slot(str((scope.get("client") or ("",))[0]))
         if wait_s is None:
-            headers, body = self._answer()
+            headers, body = self._build_refusal()
             await send({"type": "http.response.start", "status": 429, "headers": headers})
             await send({"type": "http.response.body", "body": body})
             return
         try:
             await asyncio.sleep(wait_s)
-            await self._application(scope, replayed(body, receive), _not_before(self._least_s, send))
+            await self._application(
+                scope, replay_body(body, receive), _delay_non_redirects(self._min_refusal_s, send)
+            )
         finally:
-            self._places.leave()
+            self._queue.release_slot()
 
 
-def _not_before(least_s: float, send: Send) -> Send:
-    """Return a `send` that holds back all answers but redirects for `least_s`, to hide how long a hash took."""
-    began = time.monotonic()
+def _delay_non_redirects(min_delay_s: float, send: Send) -> Send:
+    """Return a `send` that holds back all answers but redirects for `min_delay_s`, to hide how long a hash took."""
+    started = time.monotonic()
 
-    async def late(message: MutableMapping[str, Any]) -> None:
+    async def send_delayed(message: MutableMapping[str, Any]) -> None:
         if message["type"] == "http.response.start" and message["status"] not in REDIRECTS:
-            await asyncio.sleep(max(0.0, began + least_s - time.monotonic()))
+            await asyncio.sleep(max(0.0, started + min_delay_s - time.monotonic()))
         await send(message)
 
-    return late
+    return send_delayed

@@ -19,22 +19,22 @@ from argon2.low_level import Type, hash_secret, verify_secret
 HASH_BYTES = 32
 
 
-def work(asked: dict[str, Any]) -> object:
+def hash_or_verify(request: dict[str, Any]) -> object:
     """Hash a secret, or say whether it matches a hash."""
-    secret = asked["secret"].encode()
-    if "encoded" not in asked:
-        made = hash_secret(
+    secret = request["secret"].encode()
+    if "encoded" not in request:
+        digest = hash_secret(
             secret,
-            asked["salt"].encode(),
-            time_cost=asked["passes"],
-            memory_cost=asked["memory_kib"],
+            request["salt"].encode(),
+            time_cost=request["passes"],
+            memory_cost=request["memory_kib"],
             parallelism=1,
             hash_len=HASH_BYTES,
             type=Type.ID,
         )
-        return made.decode("ascii")
+        return digest.decode("ascii")
     try:
-        return verify_secret(asked["encoded"].encode(), secret, Type.ID)
+        return verify_secret(request["encoded"].encode(), secret, Type.ID)
     except VerificationError:
         return False
 
@@ -47,7 +47,7 @@ def main(idle_s: float, nice: int) -> None:
         line = lines.readline()
         if not line:
             return
-        os.write(1, json.dumps(work(json.loads(line))).encode() + b"\n")
+        os.write(1, json.dumps(hash_or_verify(json.loads(line))).encode() + b"\n")
 
 
 if __name__ == "__main__":

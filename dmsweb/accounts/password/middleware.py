@@ -12,7 +12,7 @@ from django.urls import URLPattern, URLResolver, get_resolver
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.login.views import too_many
-from dmsweb.accounts.password.hasher import too_many_logins
+from dmsweb.accounts.password.hasher import build_too_many_logins_refusal
 from dmsweb.middleware import POLICY
 
 View = TypeVar("View", bound=Callable[..., object])
@@ -30,32 +30,34 @@ def checks_password(view: View) -> View:
 
 
 @cache
-def _patterns() -> list[URLPattern]:
+def _list_password_routes() -> list[URLPattern]:
     """Return the marked routes. All of them are at the root, without a prefix."""
 
-    def flat(entries: list[URLPattern | URLResolver]) -> list[URLPattern]:
-        found: list[URLPattern] = []
+    def flatten(entries: list[URLPattern | URLResolver]) -> list[URLPattern]:
+        routes: list[URLPattern] = []
         for entry in entries:
             if isinstance(entry, URLPattern):
-                found.append(entry)
+                routes.append(entry)
             elif str(entry.pattern) == "":
-                found += flat(entry.url_patterns)
-        return found
+                routes += flatten(entry.url_patterns)
+        return routes
 
     return [
-        one for one in flat(get_resolver().url_patterns) if getattr(one.callback, "checks_password", False)
+        route
+        for route in flatten(get_resolver().url_patterns)
+        if getattr(route.callback, "checks_password", False)
     ]
 
 
-def checks(path: str) -> bool:
+def is_password_path(path: str) -> bool:
     """Say whether a POST to this path checks or sets a password."""
-    return any(one.pattern.match(path.removeprefix("/")) for one in _patterns())
+    return any(route.pattern.match(path.removeprefix("/")) for route in _list_password_routes())
 
 
 @cache
-def answer() -> tuple[list[tuple[bytes, bytes]], bytes]:
+def render_busy_response() -> tuple[list[tuple[bytes, bytes]], bytes]:
     """Return headers and body of the answer 429, rendered once for a visitor who is not logged in."""
-    refusal = too_many_logins()
+    refusal = build_too_many_logins_refusal()
     context = {"text": refusal.detail, "wait_s": refusal.members["retry_after_s"]}
     body = render_to_string("429.html", context).encode()
     headers = {

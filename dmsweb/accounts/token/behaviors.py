@@ -63,7 +63,7 @@ class TokenRevokeRequest(Message):
     user: str = Field("", alias="User", description="Name of the account. Empty: the caller's own.")
 
 
-def _entry(row: ApiToken) -> dict[str, object]:
+def _serialize_token(row: ApiToken) -> dict[str, object]:
     return {
         "Key": row.token_key,
         "Name": row.name,
@@ -74,17 +74,17 @@ def _entry(row: ApiToken) -> dict[str, object]:
     }
 
 
-def _owner(call: Call, name: str) -> User:
-    own = call.invoker.user
-    if not name or (own is not None and name == own.get_username()):
-        if own is None:
+def _resolve_token_owner(call: Call, name: str) -> User:
+    caller = call.invoker.user
+    if not name or (caller is not None and name == caller.get_username()):
+        if caller is None:
             raise Refusal(
                 "no_account",
                 f"{call.invoker} has no account here, and therefore no tokens",
                 status=409,
                 hint="name an account in User",
             )
-        return User.objects.get(pk=own.pk)
+        return User.objects.get(pk=caller.pk)
     if not call.is_root:
         raise Refusal(
             "not_authorized",
@@ -92,7 +92,7 @@ def _owner(call: Call, name: str) -> User:
             status=403,
             hint="leave User out to manage your own tokens",
         )
-    return services.user_get(name)
+    return services.get_user_by_name(name)
 
 
 @behavior(
@@ -104,8 +104,8 @@ def _owner(call: Call, name: str) -> User:
 )
 def token_new(call: Call, request: TokenNewRequest) -> TokenNewResponse:
     """Create an API token. It can be limited to some capabilities, a lifetime and one deployment."""
-    owner = _owner(call, request.user)
-    text = tokens.token_create(
+    owner = _resolve_token_owner(call, request.user)
+    text = tokens.create_api_token(
         owner,
         request.name or "token",
         capabilities=request.capabilities,
@@ -113,14 +113,16 @@ def token_new(call: Call, request: TokenNewRequest) -> TokenNewResponse:
         deployment=request.deployment,
         by=call.invoker,
     )
-    return TokenNewResponse.model_validate(_entry(tokens.token_find(text)) | {"Token": text})
+    return TokenNewResponse.model_validate(
+        _serialize_token(tokens.authenticate_api_token(text)) | {"Token": text}
+    )
 
 
 @behavior("/dms/token/list", request=Empty, response=TokenListResponse)
 def token_list(call: Call, request: Empty) -> TokenListResponse:
     """List the caller's valid API tokens."""
-    rows = tokens.tokens_live(_owner(call, ""))
-    return TokenListResponse(tokens=[TokenEntry.model_validate(_entry(row)) for row in rows])
+    rows = tokens.list_valid_api_tokens(_resolve_token_owner(call, ""))
+    return TokenListResponse(tokens=[TokenEntry.model_validate(_serialize_token(row)) for row in rows])
 
 
 @behavior(
@@ -135,15 +137,17 @@ def token_revoke(call: Call, request: TokenRevokeRequest) -> WaysLeft:
 
     Tokens that were created with it stay valid, so that a program can replace its own. The answer lists them.
     """
-    tokens.token_revoke(_owner(call, request.user), request.key)
-    return WaysLeft(ways=[_way(row) for row in tokens.tokens_made_with(request.key)])
+    tokens.revoke_api_token(_resolve_token_owner(call, request.user), request.key)
+    return WaysLeft(
+        ways=[_describe_derived_token(row) for row in tokens.list_derived_api_tokens(request.key)]
+    )
 
 
-def _way(row: ApiToken) -> Way:
-    asked = json.dumps({"Key": row.token_key, "User": row.user.get_username()})
+def _describe_derived_token(row: ApiToken) -> Way:
+    payload = json.dumps({"Key": row.token_key, "User": row.user.get_username()})
     return Way(
         through=f"The API token {row} ({row.token_key}) was created with the revoked one.",
         capabilities=row.capabilities,
-        command=f"{DMS} actor cmd /dms/token/revoke {shlex.quote(asked)}",
+        command=f"{DMS} actor cmd /dms/token/revoke {shlex.quote(payload)}",
         effect=WORK_CONTINUES,
     )

@@ -21,11 +21,11 @@ from capabilities.rules.times import DAY_S
 from capabilities.services import authorize, ensure_user_identity, get_api_scope
 from deployments.access.exec.ssh_logins import revoke_ssh_logins
 from deployments.selectors import deployment_get
-from dmsweb.accounts.live import account_changed
+from dmsweb.accounts.live import announce_account_change
 from dmsweb.accounts.models import ApiToken, User
 
 
-def token_create(
+def create_api_token(
     user: User,
     name: str = "",
     *,
@@ -43,8 +43,10 @@ def token_create(
     now = timezone.now()
     lifetime_s = NUMBERS.api_token_lifetime_s if days is None else days * DAY_S
     if not 0 < lifetime_s <= NUMBERS.api_token_lifetime_max_s:
-        most = NUMBERS.api_token_lifetime_max_s / DAY_S
-        raise _invalid("Days", f"the lifetime of a token must be more than 0 and at most {most:g} days")
+        max_days = NUMBERS.api_token_lifetime_max_s / DAY_S
+        raise _build_range_refusal(
+            "Days", f"the lifetime of a token must be more than 0 and at most {max_days:g} days"
+        )
     lifetime = timedelta(seconds=lifetime_s)
     paths = normalize_capabilities(capabilities)
     identity = ensure_user_identity(user)
@@ -64,23 +66,23 @@ def token_create(
     scope = get_api_scope(by) if by is not None else None
     if scope is not None and scope.until is not None and days is None:
         lifetime = min(lifetime, scope.until - now)
-    only = deployment_get(by or identity, deployment).pk if deployment else ""
-    if scope is not None and (why := scope.describe_excess(paths, only, now + lifetime)):
+    deployment_id = deployment_get(by or identity, deployment).pk if deployment else ""
+    if scope is not None and (reason := scope.describe_excess(paths, deployment_id, now + lifetime)):
         raise Refusal(
-            "not_authorized", why, status=403, hint="use a token with more rights, or the page API tokens"
+            "not_authorized", reason, status=403, hint="use a token with more rights, or the page API tokens"
         )
     _, text = ApiToken.objects.create(
         user=user,
         expiry=lifetime,
         name=name[:64],
         capabilities=list(paths),
-        deployment=only,
+        deployment=deployment_id,
         made_with=scope.key if scope else "",
     )
     return str(text)
 
 
-def tokens_live(user: User) -> QuerySet[ApiToken]:
+def list_valid_api_tokens(user: User) -> QuerySet[ApiToken]:
     """Return the user's valid tokens, newest first."""
     lasting = Q(expiry=None) | Q(expiry__gt=timezone.now())
     rows: QuerySet[ApiToken] = ApiToken.objects.filter(lasting, user=user, revoked_at=None)
@@ -88,7 +90,7 @@ def tokens_live(user: User) -> QuerySet[ApiToken]:
 
 
 @transaction.atomic
-def token_revoke(user: User, key: str) -> None:
+def revoke_api_token(user: User, key: str) -> None:
     """Revoke the user's API token whose first characters are `key`; raise Refusal if there is none."""
     now = timezone.now()
     rows = (
@@ -98,42 +100,44 @@ def token_revoke(user: User, key: str) -> None:
     if not rows.update(revoked_at=now, expiry=now):
         raise not_found("token", key)
     revoke_ssh_logins(key)
-    account_changed(user.pk)
+    announce_account_change(user.pk)
 
 
-def tokens_made_with(key: str) -> list[ApiToken]:
+def list_derived_api_tokens(key: str) -> list[ApiToken]:
     """Return the valid API tokens that were created with this one, or with one of those."""
-    found: list[ApiToken] = []
+    descendants: list[ApiToken] = []
     keys = [key]
     while keys:
         level = list(ApiToken.objects.filter(made_with__in=keys).select_related("user").order_by("created"))
-        found += level
+        descendants += level
         keys = [row.token_key for row in level]
     now = timezone.now()
-    return [row for row in found if row.expiry is None or row.expiry > now]
+    return [row for row in descendants if row.expiry is None or row.expiry > now]
 
 
-def token_find(text: str) -> ApiToken:
+def authenticate_api_token(text: str) -> ApiToken:
     """Return the token with this text; raise Refusal if it is unknown, revoked or expired, or its owner is disabled."""
-    row = api_token_with(text)
+    row = find_api_token(text)
     if row is None:
-        raise _refused(
+        raise _build_auth_refusal(
             "not_authenticated", "this API token is not known here", "it may belong to another site"
         )
     if row.revoked_at is not None:
-        raise _refused(
+        raise _build_auth_refusal(
             "token_revoked", f"this API token was revoked at {row.revoked_at:%Y-%m-%d %H:%M:%S} UTC"
         )
     if row.expiry is not None and row.expiry <= timezone.now():
-        raise _refused("token_expired", f"this API token ended at {row.expiry:%Y-%m-%d %H:%M:%S} UTC")
+        raise _build_auth_refusal(
+            "token_expired", f"this API token ended at {row.expiry:%Y-%m-%d %H:%M:%S} UTC"
+        )
     if not row.user.is_active:
-        raise _refused(
+        raise _build_auth_refusal(
             "account_disabled", "the account of this API token is disabled", "ask an administrator"
         )
     return row
 
 
-def _refused(
+def _build_auth_refusal(
     code: str,
     detail: str,
     hint: str = f"create another one on the page API tokens or with `{DMS} user token`",
@@ -141,11 +145,11 @@ def _refused(
     return Refusal(code, detail, status=401, hint=hint)
 
 
-def _invalid(field: str, text: str) -> Refusal:
+def _build_range_refusal(field: str, text: str) -> Refusal:
     return Refusal("invalid_request", f"{field}: {text}", status=422, reasons=(Reason("range", text, field),))
 
 
-def api_token_with(text: str) -> ApiToken | None:
+def find_api_token(text: str) -> ApiToken | None:
     """Return the API token with this text, also one that has ended."""
     digest = hash_token(text)
     rows = ApiToken.objects.filter(token_key=text[: CONSTANTS.TOKEN_KEY_LENGTH]).select_related("user")

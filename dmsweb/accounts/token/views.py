@@ -16,7 +16,7 @@ from capabilities.selectors import list_held_tokens
 from capabilities.services import is_root
 from deployments.models import EXPECTED_TO_RUN
 from deployments.selectors import visible_to
-from dmsweb.accounts.token.services import tokens_live
+from dmsweb.accounts.token.services import list_valid_api_tokens
 from node.pages.requests import flash_refusals, flash_success, invoke_as_user
 
 NEW = "/dms/token/new"
@@ -28,7 +28,7 @@ DEPLOYMENTS_SHOWN = 50
 @require_http_methods(["GET", "POST"])
 def tokens(request: HttpRequest) -> HttpResponse:
     """List the person's API tokens; a POST creates one and shows its text."""
-    made, refusal, form = None, None, request.POST
+    new_token, refusal, form = None, None, request.POST
     if request.method == "POST":
         payload: dict[str, object] = {
             "Name": form.get("name", "").strip() or "token",
@@ -36,21 +36,21 @@ def tokens(request: HttpRequest) -> HttpResponse:
             "Deployment": form.get("deployment", ""),
         }
         try:
-            made = invoke_as_user(
+            new_token = invoke_as_user(
                 request, NEW, payload | ({"Days": form["days"]} if form.get("days") else {})
             )
         except Refusal as error:
             refusal = error
     identity = get_caller_identity(request)
-    own = visible_to(identity).filter(EXPECTED_TO_RUN)
+    deployments = visible_to(identity).filter(EXPECTED_TO_RUN)
     context = {
-        "tokens": tokens_live(request.user),  # type: ignore[arg-type]
-        "made": made["Token"] if made else "",
-        "made_name": made["Name"] if made else "",
+        "tokens": list_valid_api_tokens(request.user),  # type: ignore[arg-type]
+        "made": new_token["Token"] if new_token else "",
+        "made_name": new_token["Name"] if new_token else "",
         "refusal": refusal,
         "form": form if refusal else {},
-        "held": held_by(identity),
-        "deployments": own.order_by("-created_at").only("pk", "name")[:DEPLOYMENTS_SHOWN],
+        "held": list_held_capabilities(identity),
+        "deployments": deployments.order_by("-created_at").only("pk", "name")[:DEPLOYMENTS_SHOWN],
         "days": (1, 7, 30, 90, 365),
     }
     return render(request, "pages/tokens.html", context, status=refusal.status if refusal else 200)
@@ -61,12 +61,12 @@ def tokens(request: HttpRequest) -> HttpResponse:
 def token_end(request: HttpRequest, key: str) -> HttpResponse:
     """Revoke one of the person's tokens."""
     with flash_refusals(request):
-        answer = invoke_as_user(request, "/dms/token/revoke", {"Key": key})
-        flash_success(request, "The API token has been revoked.", answer)
+        response = invoke_as_user(request, "/dms/token/revoke", {"Key": key})
+        flash_success(request, "The API token has been revoked.", response)
     return redirect("tokens")
 
 
-def held_by(identity: Identity) -> list[str]:
+def list_held_capabilities(identity: Identity) -> list[str]:
     """Return the capabilities that a person can put into a token."""
     if is_root(identity):
         return ["/"]

@@ -35,7 +35,9 @@ class JsonColumn(OpenApiSerializerFieldExtension):  # type: ignore[no-untyped-ca
 
 def add_results(result: JsonSchemaValue, **kwargs: Any) -> JsonSchemaValue:
     """Describe the `result` of each REST verb: the responses of its behaviors, under their names in Python."""
-    marked = [(one, one.pop(RESULT_OF)) for one in _marked(result, RESULT_OF)]
+    marked = [
+        (marked_schema, marked_schema.pop(RESULT_OF)) for marked_schema in _list_marked(result, RESULT_OF)
+    ]
     responses = dict.fromkeys(get_behavior(path).response for _, paths in marked for path in paths)
     references, definitions = models_json_schema(
         [(response, "serialization") for response in responses],
@@ -58,35 +60,35 @@ def add_shapes(result: JsonSchemaValue, **kwargs: Any) -> JsonSchemaValue:
     result = deepcopy(result)  # it has parts of the views' declarations, which the next document needs again
     schemas = result["components"]["schemas"]
     names: dict[str, str] = {}
-    pending = list(_marked(result, SHAPE))
+    pending = list(_list_marked(result, SHAPE))
     for schema in pending:
         if not (path := schema.pop(SHAPE, "")):  # operations share some of their schemas
             continue
         if path not in names:
-            names[path], added = _defined(import_string(path), schemas)
+            names[path], added = _define_shape(import_string(path), schemas)
             schemas |= added
-            pending += _marked(added, SHAPE)
+            pending += _list_marked(added, SHAPE)
         reference = {"$ref": f"{SCHEMAS}{names[path]}"}
         schema |= {"anyOf": [reference, {"type": "null"}]} if "null" in schema.pop("type") else reference
     return result
 
 
-def _defined(shape: Any, taken: JsonSchemaValue) -> tuple[str, JsonSchemaValue]:
+def _define_shape(shape: Any, existing: JsonSchemaValue) -> tuple[str, JsonSchemaValue]:
     """Return the name of a shape and the schemas that define it. Its module precedes a name that may be taken."""
     prefix = shape.__module__.rpartition(".")[2].title().replace("_", "")
     if issubclass(shape, BaseModel):
         schema = shape.model_json_schema(mode="serialization", ref_template=f"{SCHEMAS}{prefix}{{model}}")
         parts = schema.pop("$defs", {}) | {shape.__name__: schema}
-        name, added = f"{prefix}{shape.__name__}", {f"{prefix}{key}": one for key, one in parts.items()}
+        name, added = f"{prefix}{shape.__name__}", {f"{prefix}{key}": part for key, part in parts.items()}
     else:
-        name = f"{prefix}{shape.__name__}" if shape.__name__ in taken else shape.__name__
-        added = {name: _members(shape)}
-    if twice := added.keys() & taken.keys():
-        raise ValueError(f"two schemas are called {min(twice)}")
+        name = f"{prefix}{shape.__name__}" if shape.__name__ in existing else shape.__name__
+        added = {name: _build_typed_dict_schema(shape)}
+    if duplicates := added.keys() & existing.keys():
+        raise ValueError(f"two schemas are called {min(duplicates)}")
     return name, added
 
 
-def _members(shape: Any) -> JsonSchemaValue:
+def _build_typed_dict_schema(shape: Any) -> JsonSchemaValue:
     """Return the schema of a TypedDict. Its `__required_keys__` miss the marks of annotations that are still text."""
     required = [
         name
@@ -102,11 +104,11 @@ def _members(shape: Any) -> JsonSchemaValue:
     }
 
 
-def _marked(part: object, mark: str) -> Iterator[JsonSchemaValue]:
+def _list_marked(part: object, mark: str) -> Iterator[JsonSchemaValue]:
     """Yield each object in a part of the document that has the member `mark`."""
     if isinstance(part, dict):
         if mark in part:
             yield part
         part = list(part.values())
     for inner in part if isinstance(part, list) else ():
-        yield from _marked(inner, mark)
+        yield from _list_marked(inner, mark)

@@ -6,19 +6,19 @@ import click
 
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.session import Session, cli_command
 
 own_machines_option = click.option(
     "--own-machines", is_flag=True, help="Use only the machines of this site, and none of another owner."
 )
 
 
-def machines(*, own: bool) -> dict[str, str]:
+def build_machines_field(*, own: bool) -> dict[str, str]:
     """Return the member of a request for `--own-machines`. Sites of earlier releases refuse it, and so run nothing."""
     return {"Machines": "own"} if own else {}
 
 
-@verb(
+@cli_command(
     "own-machines",
     help="With on, keep all your work on the machines of this site; off allows other owners again. Without either, "
     "show whose machines may run your work. What runs elsewhere already keeps running.",
@@ -29,37 +29,37 @@ def own_machines(session: Session, choice: str | None, team: str) -> None:
     """Invoke /dms/node/deployment/consent/own or /dms/node/deployment/consent/get."""
     if team and not choice:
         raise click.UsageError("--team needs on or off")
-    path, asked = ("own", {"Only": choice == "on", "Team": team}) if choice else ("get", {})
-    answer = session.call(f"/dms/node/deployment/consent/{path}", asked)
+    path, request = ("own", {"Only": choice == "on", "Team": team}) if choice else ("get", {})
+    response = session.call(f"/dms/node/deployment/consent/{path}", request)
     # The answer lists only the teams that stay.
     freed = (
         f"the work of the team {team} may use the machines of other owners"
         if team and choice == "off"
         else ""
     )
-    session.show(answer, lambda out: _tell(out, answer, freed))
+    session.show(response, lambda out: _print_consent(out, response, freed))
 
 
-@verb(
+@cli_command(
     "accept-site",
     help="Let a site run the work that you start from pages. Its owner can read the files and secrets of that work.",
 )
 @click.argument("site")
 @click.option("--off", is_flag=True, help="Take it back. What runs there keeps running.")
 def accept_site(session: Session, site: str, off: bool) -> None:
-    answer = session.call("/dms/node/deployment/consent/accept", {"Site": site, "Accept": not off})
+    response = session.call("/dms/node/deployment/consent/accept", {"Site": site, "Accept": not off})
     done = f"{site} is {'no longer ' if off else ''}accepted"
-    session.show(answer, lambda out: _tell(out, answer, done))
+    session.show(response, lambda out: _print_consent(out, response, done))
 
 
-def _tell(out: Output, answer: answers.ConsentResponse, done: str) -> None:
+def _print_consent(out: Output, response: answers.ConsentResponse, done: str) -> None:
     if done:
-        out.line(done)
-    if answer["OwnMachinesOnly"]:
-        out.line("your work stays on the machines of this site")
+        out.print_line(done)
+    if response["OwnMachinesOnly"]:
+        out.print_line("your work stays on the machines of this site")
     else:
-        names = ", ".join(one["Name"] for one in answer["Accepted"])
-        out.line("your commands and programs may use the machines of other owners")
-        out.line(f"pages ask you first, except for {names}" if names else "pages ask you first")
-    for team in answer["Teams"]:
-        out.line(f"the work of the team {team} stays on the machines of this site")
+        names = ", ".join(site["Name"] for site in response["Accepted"])
+        out.print_line("your commands and programs may use the machines of other owners")
+        out.print_line(f"pages ask you first, except for {names}" if names else "pages ask you first")
+    for team in response["Teams"]:
+        out.print_line(f"the work of the team {team} stays on the machines of this site")

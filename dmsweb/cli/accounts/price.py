@@ -9,19 +9,21 @@ from typing import Any, Final
 import click
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.accounts.consent import machines
+from dmsweb.cli.accounts.consent import build_machines_field
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.lacking import is_lacking
+from dmsweb.cli.common.optional_requests import is_missing_or_forbidden
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.session import Session, cli_command
 from node.capability.rules.money import ABOVE_LIMIT, InvalidSettingError, Money
 
 PRICE: Final = "/dms/node/deployment/price"
 
-agreed = click.option("--yes", is_flag=True, help="Deploy without a question, whatever it costs.")
+accept_price_option = click.option(
+    "--yes", is_flag=True, help="Deploy without a question, whatever it costs."
+)
 
 
-@verb(
+@cli_command(
     "ask-above",
     help="Set the price for an hour above which you are asked before something is deployed, such as '1 EUR'; '' "
     "never asks.",
@@ -30,40 +32,42 @@ agreed = click.option("--yes", is_flag=True, help="Deploy without a question, wh
 def ask_above(session: Session, amount: str) -> None:
     try:
         limit = Money.parse(amount.strip().upper()).document() if amount.strip() else {}
-    except InvalidSettingError as fault:
-        raise click.UsageError(f"{amount[:80]}: {fault}; write for example '1 EUR'") from None
-    answer = session.call("/dms/node/deployment/price/limit", {"Limit": limit})
-    session.show(answer, lambda out: _tell(out, answer["Limit"]))
+    except InvalidSettingError as error:
+        raise click.UsageError(f"{amount[:80]}: {error}; write for example '1 EUR'") from None
+    response = session.call("/dms/node/deployment/price/limit", {"Limit": limit})
+    session.show(response, lambda out: _print_price_limit(out, response["Limit"]))
 
 
-def _tell(out: Output, limit: dict[str, str]) -> None:
+def _print_price_limit(out: Output, limit: dict[str, str]) -> None:
     if limit:
-        out.line(f"you are asked first if a deployment costs more than {Money.parse(limit)} an hour")
+        out.print_line(f"you are asked first if a deployment costs more than {Money.parse(limit)} an hour")
     else:
-        out.line("you are never asked about the price")
+        out.print_line("you are never asked about the price")
 
 
-def consent(session: Session, ensemble: str | dict[str, Any], *, yes: bool, own: bool = False) -> bool:
+def confirm_price(session: Session, ensemble: str | dict[str, Any], *, yes: bool, own: bool = False) -> bool:
     """Ask about the price before files are uploaded. Return whether the person agrees; raise Refusal if not.
 
-    `call_agreed` asks whoever was not asked here.
+    `call_with_price_confirmation` asks whoever was not asked here.
     """
     if yes:
         return True
     try:
-        why = session.call(PRICE, {"Ensemble": ensemble, **machines(own=own)}).get("Ask")
+        reason = session.call(PRICE, {"Ensemble": ensemble, **build_machines_field(own=own)}).get("Ask")
     except Refusal as refusal:
         # Sites of earlier releases do not know the question, and some tokens may only deploy.
-        if is_lacking(refusal):
+        if is_missing_or_forbidden(refusal):
             return False
         raise
-    if why:
-        _ask(session, why)
-    return bool(why)
+    if reason:
+        _prompt_to_deploy(session, reason)
+    return bool(reason)
 
 
 @answers.of_helper
-def call_agreed(session: Session, path: str, payload: Mapping[str, object], *, yes: bool) -> object:
+def call_with_price_confirmation(
+    session: Session, path: str, payload: Mapping[str, object], *, yes: bool
+) -> object:
     """Invoke a behavior that deploys something. If the site refuses because of the price, ask and invoke it again."""
     try:
         return session.call(path, payload)
@@ -71,12 +75,12 @@ def call_agreed(session: Session, path: str, payload: Mapping[str, object], *, y
         if refusal.code != ABOVE_LIMIT:
             raise
         if not yes:
-            _ask(session, refusal.detail)
+            _prompt_to_deploy(session, refusal.detail)
     # Only sites that refuse so know this member.
     return session.call(path, {**payload, "Agreed": True})
 
 
-def _ask(session: Session, why: str) -> None:
-    session.output.log(why)
+def _prompt_to_deploy(session: Session, reason: str) -> None:
+    session.output.log(reason)
     if not (sys.stdin.isatty() and click.confirm("Deploy?", err=True)):
-        raise Refusal(ABOVE_LIMIT, f"not deployed: {why}", hint="--yes deploys it all the same")
+        raise Refusal(ABOVE_LIMIT, f"not deployed: {reason}", hint="--yes deploys it all the same")

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import click
 
-from dmsweb.cli.accounts.user import ask
-from dmsweb.cli.common.output import table
-from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.accounts.user import invoke_local_or_remote
+from dmsweb.cli.common.output import build_table
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
 
-role = verbs("role", help="Manage roles: named sets of capabilities for accounts.")
+role = create_command_group("role", help="Manage roles: named sets of capabilities for accounts.")
 
 
-@verb("list", help="List the roles with their capabilities.", group=role)
+@cli_command("list", help="List the roles with their capabilities.", group=role)
 def listing(session: Session) -> None:
-    answer = ask(session, "/dms/role/list", {})
-    rows = [[item["Name"], str(item["Holders"]), " ".join(item["Capabilities"])] for item in answer["Roles"]]
-    session.show(answer, lambda out: out.table(table(["role", "accounts", "capabilities"], rows)))
+    response = invoke_local_or_remote(session, "/dms/role/list", {})
+    rows = [
+        [item["Name"], str(item["Holders"]), " ".join(item["Capabilities"])] for item in response["Roles"]
+    ]
+    session.show(
+        response, lambda out: out.print_table(build_table(["role", "accounts", "capabilities"], rows))
+    )
 
 
-@verb(
+@cli_command(
     "add",
     help="Create a role with the capabilities PATH..., or change an existing role and the rights of its accounts.",
     group=role,
@@ -28,12 +32,14 @@ def listing(session: Session) -> None:
 @click.option("--title", help="A sentence that says what the role is for; default: the one that it has.")
 def add(session: Session, name: str, paths: tuple[str, ...], title: str | None) -> None:
     titled = {} if title is None else {"Title": title}
-    answer = ask(session, "/dms/role/set", {"Name": name, "Capabilities": list(paths), **titled})
-    session.show(answer, f"the role {name} has the capabilities {' '.join(answer['Capabilities'])}")
+    response = invoke_local_or_remote(
+        session, "/dms/role/set", {"Name": name, "Capabilities": list(paths), **titled}
+    )
+    session.show(response, f"the role {name} has the capabilities {' '.join(response['Capabilities'])}")
 
 
-@verb("remove", help="Remove a role that no account has.", group=role)
+@cli_command("remove", help="Remove a role that no account has.", group=role)
 @click.argument("name")
 def remove(session: Session, name: str) -> None:
-    ask(session, "/dms/role/remove", {"Name": name})
+    invoke_local_or_remote(session, "/dms/role/remove", {"Name": name})
     session.show({"name": name, "removed": True}, f"removed the role {name}")

@@ -20,18 +20,18 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.impact import run_confirmed
-from dmsweb.cli.common.output import Output, table
-from dmsweb.cli.common.session import Session, need_linux, verb, verbs
-from dmsweb.cli.common.ways import told
-from dmsweb.launch.processes.members import site_urls
+from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.remaining_access import print_remaining_access
+from dmsweb.cli.common.session import Session, cli_command, create_command_group, require_linux
+from dmsweb.launch.processes.members import list_site_urls
 
 ADMIN = "admin"
 NAMES = {"MachineUser": "machine_user"}
 
-user = verbs("user", help="Manage accounts, their roles, login links, quotas and API tokens.")
+user = create_command_group("user", help="Manage accounts, their roles, login links, quotas and API tokens.")
 
 
-@verb("add", help="Create an account and print a login link that works once.", group=user)
+@cli_command("add", help="Create an account and print a login link that works once.", group=user)
 @click.argument("name")
 @click.option("--admin", is_flag=True, help="Make the account an administrator, who may do everything.")
 @click.option(
@@ -41,59 +41,65 @@ user = verbs("user", help="Manage accounts, their roles, login links, quotas and
 def add(session: Session, name: str, admin: bool, role: str, password: bool) -> None:
     """Create the account with its DID and print a one-time login link. At another site, no link is created."""
     if session.url:
-        _add_there(session, name, role=ADMIN if admin else role, password=password)
+        _add_remote_user(session, name, role=ADMIN if admin else role, password=password)
         return
-    services = accounts(session)
-    text = _password() if password else None
+    services = set_up_account_services(session)
+    text = _read_password() if password else None
     if text is not None:
-        services.password_check(text, services.User(username=name))
-    made = ask(session, "/dms/user/add", {"Name": name, "Role": ADMIN if admin else role})
-    person = services.user_get(name)
+        services.require_strong_password(text, services.User(username=name))
+    account = invoke_local_or_remote(
+        session, "/dms/user/add", {"Name": name, "Role": ADMIN if admin else role}
+    )
+    person = services.get_user_by_name(name)
     if text is not None:
-        services.password_set(person, text)
-        note("/dms/user/password", {"Name": name})
-    link = _login_link(session, services, name)
-    answer = {
+        services.set_user_password(person, text)
+        record_cli_audit("/dms/user/password", {"Name": name})
+    link = _create_login_url(session, services, name)
+    document = {
         "name": name,
-        "did": made["DID"],
-        "admin": made["Admin"],
-        "role": made["Role"],
+        "did": account["DID"],
+        "admin": account["Admin"],
+        "role": account["Role"],
         "login_url": link,
     }
-    session.show(answer, f"{name} may log in once with {link}")
+    session.show(document, f"{name} may log in once with {link}")
 
 
-def _add_there(session: Session, name: str, *, role: str, password: bool) -> None:
+def _add_remote_user(session: Session, name: str, *, role: str, password: bool) -> None:
     if password:
-        raise not_there(session, "a password can be set")
-    made = ask(session, "/dms/user/add", {"Name": name, "Role": role})
-    answer = {"name": name, "did": made["DID"], "admin": made["Admin"], "role": made["Role"]}
+        raise build_local_only_refusal(session, "a password can be set")
+    account = invoke_local_or_remote(session, "/dms/user/add", {"Name": name, "Role": role})
+    document = {"name": name, "did": account["DID"], "admin": account["Admin"], "role": account["Role"]}
     hint = f"`{DMS} user login-link {name}` on its machine prints a login link"
-    session.show(answer, f"created {name} at {session.url}; {hint}")
+    session.show(document, f"created {name} at {session.url}; {hint}")
 
 
-@verb("list", help="List the accounts.", group=user)
+@cli_command("list", help="List the accounts.", group=user)
 def listing(session: Session) -> None:
-    found = ask(session, "/dms/user/list", {})["Users"]
-    items = [{NAMES.get(key, key.lower()): value for key, value in item.items()} for item in found]
-    rows = [[one["Name"], one["Role"], "" if one["Active"] else "disabled", one["DID"]] for one in found]
+    accounts_listed = invoke_local_or_remote(session, "/dms/user/list", {})["Users"]
+    items = [{NAMES.get(key, key.lower()): value for key, value in item.items()} for item in accounts_listed]
+    rows = [
+        [account["Name"], account["Role"], "" if account["Active"] else "disabled", account["DID"]]
+        for account in accounts_listed
+    ]
     session.show(
-        {"items": items, "total": len(items)}, lambda out: out.table(table(["name", "role", "", "did"], rows))
+        {"items": items, "total": len(items)},
+        lambda out: out.print_table(build_table(["name", "role", "", "did"], rows)),
     )
 
 
-@verb("role", help="Give an account a role. Without ROLE, show its role.", group=user)
+@cli_command("role", help="Give an account a role. Without ROLE, show its role.", group=user)
 @click.argument("name")
 @click.argument("role", default="")
 def role_(session: Session, name: str, role: str) -> None:
-    answer = ask(session, "/dms/user/role", {"Name": name, "Role": role})
-    shown = {"name": name, "role": answer["Role"], "admin": answer["Admin"], "did": answer["DID"]}
-    ways = answer.get("Ways", [])
-    has = f"{name} has {'the role ' + answer['Role'] if answer['Role'] else 'no role'}"
-    session.show(shown | {"ways": ways}, lambda out: told(out, has, ways))
+    response = invoke_local_or_remote(session, "/dms/user/role", {"Name": name, "Role": role})
+    document = {"name": name, "role": response["Role"], "admin": response["Admin"], "did": response["DID"]}
+    routes = response.get("Ways", [])
+    summary = f"{name} has {'the role ' + response['Role'] if response['Role'] else 'no role'}"
+    session.show(document | {"ways": routes}, lambda out: print_remaining_access(out, summary, routes))
 
 
-@verb("invite", help="Create a link with which one person creates an account.", group=user)
+@cli_command("invite", help="Create a link with which one person creates an account.", group=user)
 @click.option(
     "--role", default="deployer", show_default=True, help=f"Role of the account; `{DMS} role list` shows all."
 )
@@ -109,36 +115,41 @@ def invite(session: Session, role: str, name: str, days: float | None, team: str
     from node.site.rules import list_invitation_warnings
 
     payload = {"Role": role, "Name": name, "Team": team} | ({} if days is None else {"Days": days})
-    answer = ask(session, "/dms/user/invite", payload)
-    link = answer["Link"]
+    response = invoke_local_or_remote(session, "/dms/user/invite", payload)
+    link = response["Link"]
     if link.startswith("/"):
-        link = f"{session.url.rstrip('/')}{link}" if session.url else _link(session, link)
-    shown = {"link": link, "role": answer["Role"], "expires_at": answer["ExpiresAt"], "id": answer["ID"]}
-    session.show(shown, link)
+        link = f"{session.url.rstrip('/')}{link}" if session.url else _build_absolute_url(session, link)
+    document = {
+        "link": link,
+        "role": response["Role"],
+        "expires_at": response["ExpiresAt"],
+        "id": response["ID"],
+    }
+    session.show(document, link)
     for text in list_invitation_warnings([link]):
         session.output.log(f"note: {text}")
 
 
-@verb(
+@cli_command(
     "login-link",
     help="Create a link that logs in once, without a password. Default: admin, or else the first administrator.",
     group=user,
 )
 @click.argument("name", default="")
 def login_link(session: Session, name: str) -> None:
-    services = accounts(session)
-    name = name or services.administrator_name(ADMIN)
-    link = _login_link(session, services, name)
+    services = set_up_account_services(session)
+    name = name or services.resolve_administrator_name(ADMIN)
+    link = _create_login_url(session, services, name)
     session.show({"name": name, "login_url": link}, link)
 
 
-def _login_link(session: Session, services: ModuleType, name: str) -> str:
-    link = _link(session, services.login_link_create(services.user_get(name)))
-    note("/dms/user/login-link", {"Name": name})
+def _create_login_url(session: Session, services: ModuleType, name: str) -> str:
+    link = _build_absolute_url(session, services.create_login_link(services.get_user_by_name(name)))
+    record_cli_audit("/dms/user/login-link", {"Name": name})
     return link
 
 
-@verb("token", help="Create an API token. It is shown only this once.", group=user)
+@cli_command("token", help="Create an API token. It is shown only this once.", group=user)
 @click.argument("name")
 @click.option("--label", default="command line", help="Label that says what the token is for.")
 @click.option(
@@ -158,19 +169,21 @@ def token(
     session: Session, name: str, label: str, paths: tuple[str, ...], days: float | None, deployment: str
 ) -> None:
     payload = {"User": name, "Name": label, "Capabilities": list(paths), "Deployment": deployment}
-    answer = ask(session, "/dms/token/new", payload | ({} if days is None else {"Days": days}))
-    text = answer["Token"]
-    shown = {
+    response = invoke_local_or_remote(
+        session, "/dms/token/new", payload | ({} if days is None else {"Days": days})
+    )
+    text = response["Token"]
+    document = {
         "token": text,
-        "key": answer["Key"],
-        "capabilities": answer["Capabilities"],
-        "deployment": answer["Deployment"],
-        "expires_at": answer["ExpiresAt"],
+        "key": response["Key"],
+        "capabilities": response["Capabilities"],
+        "deployment": response["Deployment"],
+        "expires_at": response["ExpiresAt"],
     }
-    session.show(shown, text)
+    session.show(document, text)
 
 
-@verb(
+@cli_command(
     "machine-user",
     help="Say as which user of the machine a person's containers write to its folders; '' removes the user.",
     group=user,
@@ -178,34 +191,34 @@ def token(
 @click.argument("name")
 @click.argument("machine_user")
 def machine_user(session: Session, name: str, machine_user: str) -> None:
-    ask(session, "/dms/user/machine", {"Name": name, "MachineUser": machine_user})
+    invoke_local_or_remote(session, "/dms/user/machine", {"Name": name, "MachineUser": machine_user})
     text = f"containers of {name} write to folders of the machine as " + (
         machine_user or "the user of their image"
     )
     session.show({"name": name, "machine_user": machine_user}, text)
 
 
-@verb("disable", help="Disable an account at once; its deployments and volumes stay.", group=user)
+@cli_command("disable", help="Disable an account at once; its deployments and volumes stay.", group=user)
 @click.argument("name")
 def disable(session: Session, name: str) -> None:
-    ask(session, "/dms/user/disable", {"Name": name})
+    invoke_local_or_remote(session, "/dms/user/disable", {"Name": name})
     session.show({"name": name, "active": False}, f"{name} is disabled and cannot log in")
 
 
-@verb("enable", help="Enable a disabled account again.", group=user)
+@cli_command("enable", help="Enable a disabled account again.", group=user)
 @click.argument("name")
 def enable(session: Session, name: str) -> None:
-    ask(session, "/dms/user/enable", {"Name": name})
+    invoke_local_or_remote(session, "/dms/user/enable", {"Name": name})
     session.show({"name": name, "active": True}, f"{name} is enabled and may log in")
 
 
-@verb("password", help="Change the password of an account.", group=user)
+@cli_command("password", help="Change the password of an account.", group=user)
 @click.argument("name")
 def password(session: Session, name: str) -> None:
     """Ask for the password, or read it from standard input, and set it. The sessions of the account end."""
-    services = accounts(session)
-    services.password_set(services.user_get(name), _password())
-    note("/dms/user/password", {"Name": name})
+    services = set_up_account_services(session)
+    services.set_user_password(services.get_user_by_name(name), _read_password())
+    record_cli_audit("/dms/user/password", {"Name": name})
     session.show({"name": name, "changed": True}, f"the password of {name} is changed")
 
 
@@ -219,7 +232,7 @@ LIMITS = (
 )
 
 
-@verb(
+@cli_command(
     "quota",
     help="Show or set how much an account may use at the same time. Without NAME, the limits for everybody.",
     group=user,
@@ -237,24 +250,26 @@ LIMITS = (
 @click.option("--running-time", default=None, help="Seconds for which one deployment may run.")
 def quota(session: Session, name: str, **limits: str | None) -> None:
     """Invoke /dms/node/quota/set, get or list. This verb needs a running site."""
-    names = {member.lower().replace("runningtimeseconds", "running_time"): member for member, *_ in LIMITS}
+    names = {field.lower().replace("runningtimeseconds", "running_time"): field for field, *_ in LIMITS}
     payload: dict[str, object] = {names[key]: value for key, value in limits.items() if value is not None}
     if not payload and not name:
-        listed = session.call("/dms/node/quota/list", {})
-        everybody = _quota_row("everybody", listed["Everybody"], {})
-        session.show(listed, lambda out: _quota_table(out, listed["Quotas"], everybody))
+        quotas = session.call("/dms/node/quota/list", {})
+        everybody = _build_quota_row("everybody", quotas["Everybody"], {})
+        session.show(quotas, lambda out: _print_quota_table(out, quotas["Quotas"], everybody))
         return
     path = "/dms/node/quota/set" if payload else "/dms/node/quota/get"
-    answer = session.call(path, payload | {"Identity": name})
-    session.show(answer, lambda out: _quota_table(out, [answer]))
+    response = session.call(path, payload | {"Identity": name})
+    session.show(response, lambda out: _print_quota_table(out, [response]))
 
 
-def _quota_table(out: Output, quotas: Iterable[answers.QuotaResponse], *first: list[str]) -> None:
-    rows = [_quota_row(one["Name"], one["Limits"], one["Used"]) for one in quotas]
-    out.table(table(["", "deployments", "cores", "memory", "disk", "gpus", "running time"], [*first, *rows]))
+def _print_quota_table(out: Output, quotas: Iterable[answers.QuotaResponse], *first: list[str]) -> None:
+    rows = [_build_quota_row(entry["Name"], entry["Limits"], entry["Used"]) for entry in quotas]
+    out.print_table(
+        build_table(["", "deployments", "cores", "memory", "disk", "gpus", "running time"], [*first, *rows])
+    )
 
 
-def _quota_row(name: str, limits: Mapping[str, Any], use: Mapping[str, Any]) -> list[str]:
+def _build_quota_row(name: str, limits: Mapping[str, Any], use: Mapping[str, Any]) -> list[str]:
     def cell(field: str, scale: int, unit: str) -> str:
         limit, used = limits.get(field), use.get(field)
         text = "no limit" if limit is None else f"{limit / scale:g}{unit}"
@@ -264,7 +279,7 @@ def _quota_row(name: str, limits: Mapping[str, Any], use: Mapping[str, Any]) -> 
 
 
 @answers.of_helper
-def ask(session: Session, path: str, payload: Mapping[str, object]) -> object:
+def invoke_local_or_remote(session: Session, path: str, payload: Mapping[str, object]) -> object:
     """Invoke a behavior and return its response.
 
     With --url, the call goes to that site with the given token. Otherwise it runs in this process with the identity of
@@ -272,7 +287,7 @@ def ask(session: Session, path: str, payload: Mapping[str, object]) -> object:
     """
     if session.url:
         return session.call(path, payload)
-    accounts(session)
+    set_up_account_services(session)
     from capabilities.selectors import get_site_identity
     from node.actors.impact import Impact
     from node.actors.invocation import invoke
@@ -285,12 +300,12 @@ def ask(session: Session, path: str, payload: Mapping[str, object]) -> object:
         )
         return response.wire(), impact.warnings
 
-    answer = run_confirmed(session, attempt)
+    document = run_confirmed(session, attempt)
     flush_live_updates(NUMBERS.live_publish_timeout_s)
-    return answer
+    return document
 
 
-def note(path: str, request: dict[str, Any]) -> None:
+def record_cli_audit(path: str, request: dict[str, Any]) -> None:
     """Write an action that no behavior carried out to the audit log."""
     from capabilities.anchor.contexts import resolve_context_name
     from capabilities.audit.recorder import pop_recorded_changes
@@ -303,14 +318,14 @@ def note(path: str, request: dict[str, Any]) -> None:
     record_audit_entry(actor=actor, path=path, outcome="allowed", source="cli", request=request, changes=done)
 
 
-def accounts(session: Session) -> ModuleType:
+def set_up_account_services(session: Session) -> ModuleType:
     """Set up Django for the session's home, create missing tables, and return the module `dmsweb.accounts.services`.
 
     Raises Refusal if --url names another site, because the command must not act on this one instead.
     """
     if session.url:
-        raise not_there(session, "this command works")
-    need_linux()
+        raise build_local_only_refusal(session, "this command works")
+    require_linux()
     os.environ["DMS_HOME"] = str(session.home.root)
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
     # The user wants to see the result only; the log lines of the dispatcher belong in the logs of a site.
@@ -320,12 +335,12 @@ def accounts(session: Session) -> ModuleType:
     django.setup()
     from capabilities.audit.recorder import start_change_recording
     from dmsweb.accounts import services
-    from dmsweb.database.schema import is_current
+    from dmsweb.database.schema import is_schema_current
     from dmsweb.setup.prepare import prepare
-    from dmsweb.setup.steps import quiet_while_down
+    from dmsweb.setup.steps import mute_live_warnings_if_down
 
-    quiet_while_down()
-    if not is_current():
+    mute_live_warnings_if_down()
+    if not is_schema_current():
         prepared = prepare(session.output.log)
         if prepared.admin_password:
             session.output.log(f"the password of {ADMIN} is {prepared.admin_password}")
@@ -333,7 +348,7 @@ def accounts(session: Session) -> ModuleType:
     return services
 
 
-def not_there(session: Session, what: str) -> Refusal:
+def build_local_only_refusal(session: Session, what: str) -> Refusal:
     """Return the refusal of an action that needs direct access to the site's database."""
     return Refusal(
         "not_over_url",
@@ -342,15 +357,15 @@ def not_there(session: Session, what: str) -> Refusal:
     )
 
 
-def _link(session: Session, path: str) -> str:
+def _build_absolute_url(session: Session, path: str) -> str:
     from django.conf import settings
 
     if settings.DMS_PUBLIC_URL:
         return f"{settings.DMS_PUBLIC_URL}{path}"
-    return next(iter(site_urls(session.home)), f"http://127.0.0.1:{settings.DMS_PORT}") + path
+    return next(iter(list_site_urls(session.home)), f"http://127.0.0.1:{settings.DMS_PORT}") + path
 
 
-def _password() -> str:
+def _read_password() -> str:
     if not sys.stdin.isatty():
         return sys.stdin.readline().rstrip("\n")
     text: str = click.prompt("Password", hide_input=True, confirmation_prompt=True)

@@ -20,27 +20,27 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.logs import frames
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.common.patience import patiently
+from dmsweb.cli.common.retry import retry_while_unreachable
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.results import Results, Wanted
+from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
 
 RECORD: Final = "task.json"
 # The folders of earlier tries move here: people may have put files of their own into them.
 EARLIER: Final = ".earlier"
 
 
-class OfTask(Output):
+class TaskOutput(Output):
     """Names the task in every problem."""
 
     def __init__(self, index: int) -> None:
         self._index = index
 
-    def problem(self, document: Mapping[str, Any]) -> None:
+    def print_problem(self, document: Mapping[str, Any]) -> None:
         """Print the problem."""
-        super().problem({**document, "detail": f"task {self._index}: {document['detail']}"})
+        super().print_problem({**document, "detail": f"task {self._index}: {document['detail']}"})
 
 
-class Folders:
+class TaskFolders:
     """The folders of one array. `results` has the paths that the site keeps, by allocation."""
 
     def __init__(self, session: Session, root: Path, results: Mapping[str, Sequence[str]]) -> None:
@@ -51,75 +51,80 @@ class Folders:
         self._results = results
         self._seen: dict[int, str] = {}
 
-    def bring(self, task: answers.TaskView) -> None:
+    def download_task(self, task: answers.TaskView) -> None:
         """Bring the last try of an ended task, unless it is here. Raise Refusal if the folder cannot be written."""
         index, key = int(task["Index"]), task["Deployment"]
         if not key or self._seen.get(index) == key:
             return
         self._seen[index] = key
-        place = self.root / str(index)
+        folder = self.root / str(index)
         try:
-            there = _record_in(place)
-            if (there.get("Deployment"), there.get("Whole")) != (key, True):
-                self._replace(place, task)
-        except OSError as fault:
+            record = _read_task_record(folder)
+            if (record.get("Deployment"), record.get("Whole")) != (key, True):
+                self._replace_folder(folder, task)
+        except OSError as error:
             raise Refusal(
-                "folder_unwritable", f"{place}: {fault.strerror}", hint="choose another folder with --into"
+                "folder_unwritable", f"{folder}: {error.strerror}", hint="choose another folder with --into"
             ) from None
 
-    def _replace(self, place: Path, task: answers.TaskView) -> None:
+    def _replace_folder(self, place: Path, task: answers.TaskView) -> None:
         new = place.with_name(f".{place.name}.new")
         shutil.rmtree(new, ignore_errors=True)
         new.mkdir(parents=True)
         # Each allocation is tried, also after one that lacks something.
-        whole = all([self._allocation(task, key, new) for key in task["Allocations"]])  # noqa: C419
-        (new / RECORD).write_text(json.dumps(task | {"Whole": whole}, indent=2) + "\n")
+        complete = all([self._download_allocation(task, key, new) for key in task["Allocations"]])  # noqa: C419
+        (new / RECORD).write_text(json.dumps(task | {"Whole": complete}, indent=2) + "\n")
         if place.exists():
             (self.root / EARLIER).mkdir(exist_ok=True)
             place.rename(tempfile.mkdtemp(prefix=f"{place.name}-", dir=self.root / EARLIER))
         new.rename(place)
-        (self.lacking.discard if whole else self.lacking.add)(task["Index"])
+        (self.lacking.discard if complete else self.lacking.add)(task["Index"])
 
-    def _allocation(self, task: answers.TaskView, key: str, folder: Path) -> bool:
+    def _download_allocation(self, task: answers.TaskView, key: str, folder: Path) -> bool:
         """Bring the log and the results of one allocation; return whether the site keeps nothing more of it."""
         name = key.rpartition(".")[2]
         if len(self._results) > 1:
-            folder /= _inside(name)
+            folder /= _make_safe_relative_path(name)
             folder.mkdir()
-        session = replace(self._session, output=OfTask(task["Index"]), _client=self._session.client)
-        whole = True
+        session = replace(self._session, output=TaskOutput(task["Index"]), _client=self._session.client)
+        complete = True
         for stream in ("stdout", "stderr"):
             try:
-                patiently(partial(_log, session, key, stream, folder / f"{stream}.log"))
+                retry_while_unreachable(
+                    partial(_download_log, session, key, stream, folder / f"{stream}.log")
+                )
             except Refusal as refusal:
-                session.output.problem({"detail": f"its {stream} did not come back: {refusal.detail}"})
-                whole = False
-        wanted = [Wanted(path, folder / "results" / _inside(path)) for path in self._results.get(name, ())]
+                session.output.print_problem({"detail": f"its {stream} did not come back: {refusal.detail}"})
+                complete = False
+        wanted = [
+            ResultMapping(path, folder / "results" / _make_safe_relative_path(path))
+            for path in self._results.get(name, ())
+        ]
         if not wanted:
-            return whole
-        results = Results(session, wanted)
-        came = results.bring(task["Deployment"], key)
+            return complete
+        results = ResultsDownloader(session, wanted)
+        downloaded = results.download(task["Deployment"], key)
         # A task that has failed need not have left any results.
-        return whole and (came or (task["State"] != "done" and results.settled()))
+        return complete and (downloaded or (task["State"] != "done" and results.confirm_saved()))
 
 
-def _record_in(place: Path) -> dict[str, Any]:
+def _read_task_record(place: Path) -> dict[str, Any]:
     try:
-        found = json.loads((place / RECORD).read_bytes())
+        record = json.loads((place / RECORD).read_bytes())
     except (FileNotFoundError, ValueError):
         return {}
-    return found if isinstance(found, dict) else {}
+    return record if isinstance(record, dict) else {}
 
 
-def _inside(path: str) -> Path:
+def _make_safe_relative_path(path: str) -> Path:
     """Return a relative path that cannot lead upwards: somebody else may have written the ensemble."""
     return Path(*(part for part in path.split("/") if part not in ("", ".", "..")))
 
 
-def _log(session: Session, allocation: str, stream: str, target: Path) -> None:
+def _download_log(session: Session, allocation: str, stream: str, target: Path) -> None:
     with target.open("wb") as file:
         for kind, data in session.log(f"/allocations/{allocation}/logs/", stream=stream):
             if kind == frames.TEXT:
                 file.write(data)
             else:
-                session.output.problem({"detail": data.decode(errors="replace").strip(". \n")})
+                session.output.print_problem({"detail": data.decode(errors="replace").strip(". \n")})

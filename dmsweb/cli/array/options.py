@@ -14,7 +14,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.chain.rules import parse_after_options
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.common.reading import read_text
+from dmsweb.cli.common.text_files import read_text
 
 LINES_MAX_BYTES: Final = NUMBERS.request_max_bytes // 2
 _OPTIONS: Final = (
@@ -61,7 +61,7 @@ _OPTIONS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class ArrayOptions:
     """The members of the request for an array, and the folder for its logs and results."""
 
     members: Mapping[str, object]
@@ -72,7 +72,7 @@ def array_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options to a verb. It gets them as `array`, which is None for a single deployment."""
 
     @functools.wraps(command)
-    def gathered(
+    def wrapper(
         *args: Any,
         indices: str | None,
         array_file: str | None,
@@ -90,14 +90,16 @@ def array_options(command: Callable[..., Any]) -> Callable[..., Any]:
             return command(*args, array=None, **others)
         from deployments.operations.array.rules.tasks import ArrayTaskSet  # it loads the model of ensembles
 
-        lines = None if array_file is None else _lines(array_file)
+        lines = None if array_file is None else _read_array_file(array_file)
         ArrayTaskSet.parse(indices or "", lines, grid)  # before anything is uploaded
-        members = {"Indices": indices, "Lines": lines, "Retries": retries, "RetryPauseSeconds": retry_pause}
-        given: dict[str, object] = {name: value for name, value in members.items() if value is not None}
-        given |= {"Grid": list(grid)} if grid else {}
-        return command(*args, array=Asked(given, into), **others)
+        fields = {"Indices": indices, "Lines": lines, "Retries": retries, "RetryPauseSeconds": retry_pause}
+        request_fields: dict[str, object] = {
+            name: value for name, value in fields.items() if value is not None
+        }
+        request_fields |= {"Grid": list(grid)} if grid else {}
+        return command(*args, array=ArrayOptions(request_fields, into), **others)
 
-    return functools.reduce(lambda so_far, option: option(so_far), reversed(_OPTIONS), gathered)
+    return functools.reduce(lambda so_far, option: option(so_far), reversed(_OPTIONS), wrapper)
 
 
 def after_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -111,14 +113,17 @@ def after_options(command: Callable[..., Any]) -> Callable[..., Any]:
     )
     @click.option("--after-end", multiple=True, metavar="NAME[:/PATH]", help="The same after any end of it.")
     @functools.wraps(command)
-    def gathered(*args: Any, after: tuple[str, ...], after_end: tuple[str, ...], **others: Any) -> Any:
-        listed = [*parse_after_options(after, any_end=False), *parse_after_options(after_end, any_end=True)]
-        return command(*args, after={"After": listed} if listed else {}, **others)
+    def wrapper(*args: Any, after: tuple[str, ...], after_end: tuple[str, ...], **others: Any) -> Any:
+        dependencies = [
+            *parse_after_options(after, any_end=False),
+            *parse_after_options(after_end, any_end=True),
+        ]
+        return command(*args, after={"After": dependencies} if dependencies else {}, **others)
 
-    return gathered
+    return wrapper
 
 
-def _lines(name: str) -> list[str]:
+def _read_array_file(name: str) -> list[str]:
     hint = "a large file can be uploaded, so that each task of --array reads the line of its index"
     try:
         return read_text(name, max_bytes=LINES_MAX_BYTES, hint=hint).removesuffix("\n").split("\n")

@@ -7,17 +7,17 @@ from collections.abc import Mapping, Sequence
 import click
 
 from deployments.spec.ensemble.parse import has_schedule
-from dmsweb.cli.accounts.consent import machines, own_machines_option
-from dmsweb.cli.change.following import UPDATE, How, carry_out, change_options, tell_plan
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.deploy import submit
-from dmsweb.cli.deployment.source import Source, source_options, text_of
+from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
+from dmsweb.cli.change.updates import UPDATE, ChangeOptions, change_options, print_change_plan, submit_change
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.deploy import submit_and_report
+from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text, source_options
 from dmsweb.cli.files.uploads import Uploads
-from dmsweb.cli.files.volume_backups import volumes_save
-from dmsweb.cli.run.schedule import schedule_set
+from dmsweb.cli.files.volume_backups import back_up_deployment_volumes
+from dmsweb.cli.run.schedule import submit_schedule
 
 
-@verb(
+@cli_command(
     "apply",
     help="Create a deployment, or change it to its next version. It shows the difference first, and replaces only "
     "what differs.",
@@ -55,45 +55,51 @@ def apply(
     strict: bool,
     backup: bool,
     own_machines: bool,
-    how: How,
+    how: ChangeOptions,
 ) -> None:
     """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update or /dms/node/deployment/new."""
     uploads = Uploads(site=session)
-    text, warnings = text_of(session, Source(files, profiles, env_files), uploads, strict=strict)
+    text, warnings = load_ensemble_text(
+        session, SourceOptions(files, profiles, env_files), uploads, strict=strict
+    )
     uploads.upload(session)  # the site compares the contents of files
-    payload: dict[str, object] = {"Ensemble": text, "Pull": pull, **machines(own=own_machines)}
+    payload: dict[str, object] = {"Ensemble": text, "Pull": pull, **build_machines_field(own=own_machines)}
     if has_schedule(text):
         if base or pull or backup or how.canary:
             raise click.UsageError(
                 "a schedule has no versions, so it excludes --backup, --base, --canary and --pull"
             )
         payload = {"Ensemble": text, "Name": name, "Replace": True, "DeadlineSeconds": how.deadline}
-        schedule_set(session, payload | machines(own=own_machines) | {"DryRun": how.dry_run}, yes=how.yes)
+        submit_schedule(
+            session, payload | build_machines_field(own=own_machines) | {"DryRun": how.dry_run}, yes=how.yes
+        )
         return
-    apply_text(session, name, payload, warnings, how, base=base, backup=backup)
+    plan_and_apply_ensemble(session, name, payload, warnings, how, base=base, backup=backup)
 
 
-def apply_text(
+def plan_and_apply_ensemble(
     session: Session,
     name: str,
     payload: dict[str, object],
     warnings: Sequence[Mapping[str, object]],
-    how: How,
+    options: ChangeOptions,
     *,
     base: int | None = None,
     backup: bool = False,
 ) -> None:
     """Show the plan for an ensemble whose files are uploaded, and make the version or the deployment."""
     plan = session.call("/dms/node/deployment/update/plan", payload | {"Name": name})
-    tell_plan(session, plan, how)
+    print_change_plan(session, plan, options)
     if plan["ID"]:
         if backup and plan["Changed"]:
-            volumes_save(session, plan["ID"])
+            back_up_deployment_volumes(session, plan["ID"])
         payload |= {"EnsembleID": plan["ID"]} | ({"BaseVersion": base} if base else {})
-        carry_out(session, UPDATE, payload, plan, how)
+        submit_change(session, UPDATE, payload, plan, options)
         return
     if base:
         raise click.UsageError(f"--base names a version, but you have no deployment called {plan['Name']}")
     payload.pop("Recreate", None)
-    payload |= {"Name": plan["Name"], "Note": how.note, "DeadlineSeconds": how.deadline}
-    submit(session, payload, warnings, yes=how.yes, timeout=how.timeout if how.wait else None)
+    payload |= {"Name": plan["Name"], "Note": options.note, "DeadlineSeconds": options.deadline}
+    submit_and_report(
+        session, payload, warnings, yes=options.yes, timeout=options.timeout if options.wait else None
+    )

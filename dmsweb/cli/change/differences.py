@@ -5,41 +5,48 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dmsweb.cli.common import answers
-from dmsweb.cli.deployment.show import sentence
+from dmsweb.cli.deployment.show import format_reason_sentence
 
 SIGNS = {"stays": "=", "changes": "~", "comes": "+", "goes": "-"}
 REASONS_SHOWN = 10
 
 
-def difference_lines(difference: answers.Difference) -> Iterator[str]:
+def format_difference_lines(difference: answers.Difference) -> Iterator[str]:
     """Yield a line for each allocation that differs, with its causes below it, and one for all that stay."""
     untouched = []
-    for one in difference["allocations"]:
-        if one["fate"] == "stays" and not (one["members"] or one["gap"]):
-            untouched.append(one["name"])
+    for allocation in difference["allocations"]:
+        if allocation["fate"] == "stays" and not (allocation["members"] or allocation["gap"]):
+            untouched.append(allocation["name"])
             continue
-        yield f"{SIGNS[one['fate']]} {one['name']} {one['fate']}"
-        yield from (f"    {text}" for text in (*map(_member, one["members"]), *one["causes"]))
-        if one["gap"]:
-            yield f"    down for a moment: {'; '.join(filter(None, (one['gap'], one['hint'])))}"
+        yield f"{SIGNS[allocation['fate']]} {allocation['name']} {allocation['fate']}"
+        yield from (
+            f"    {text}"
+            for text in (*map(_format_field_change, allocation["members"]), *allocation["causes"])
+        )
+        if allocation["gap"]:
+            yield f"    down for a moment: {'; '.join(filter(None, (allocation['gap'], allocation['hint'])))}"
     if untouched:
         yield f"= {', '.join(untouched)} {'stays' if len(untouched) == 1 else 'stay'}"
-    yield from (f"~ {_member(one)}" for one in difference["others"])
+    yield from (f"~ {_format_field_change(change)}" for change in difference["others"])
 
 
-def _member(member: answers.Member) -> str:
-    path, before, after = member["path"], member.get("before"), member.get("after")
+def _format_field_change(change: answers.Member) -> str:
+    path, before, after = change["path"], change.get("before"), change.get("after")
     if before is None or after is None:
-        return f"{path}: {'added' if before is None else 'removed'}, {_value(after or before or '')}"
+        return f"{path}: {'added' if before is None else 'removed'}, {_format_value(after or before or '')}"
     # Both are hidden, or differ beyond what is shown.
-    return f"{path}: changed" if before == after else f"{path}: {_value(before)} -> {_value(after)}"
+    return (
+        f"{path}: changed"
+        if before == after
+        else f"{path}: {_format_value(before)} -> {_format_value(after)}"
+    )
 
 
-def _value(text: str) -> str:
+def _format_value(text: str) -> str:
     return text or '""'
 
 
-def plan_lines(plan: answers.ChangePlanResponse) -> Iterator[str]:
+def format_change_plan(plan: answers.ChangePlanResponse) -> Iterator[str]:
     """Yield what a change would do and meet."""
     if not (base := plan.get("Base")):
         yield f"{plan['Name']} is new"
@@ -49,15 +56,15 @@ def plan_lines(plan: answers.ChangePlanResponse) -> Iterator[str]:
         back = f", back to version {plan['To']}" if "To" in plan else ""
         yield f"{plan['Name']}: from version {base['number']} by {base['author_name']}{back}"
     if plan["Changed"]:
-        yield from difference_lines(plan["Difference"])
+        yield from format_difference_lines(plan["Difference"])
         if plan["Stays"]:
             yield f"it keeps: {'; '.join(plan['Stays'])}"
     yield from plan["Notes"]
     before, after = plan["PriceBefore"]["words"], plan["PriceAfter"]["words"]
     if not plan["Fits"]:
         yield "it does not fit now:"
-        for one in plan["Reasons"][:REASONS_SHOWN]:
-            yield f"    {' '.join(filter(None, (one.get('peer'), one.get('subject'))))}: {sentence(one)}"
+        for reason in plan["Reasons"][:REASONS_SHOWN]:
+            yield f"    {' '.join(filter(None, (reason.get('peer'), reason.get('subject'))))}: {format_reason_sentence(reason)}"
     elif plan["Changed"]:
         yield "it fits"
         if before != after and base:

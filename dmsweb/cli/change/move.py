@@ -10,14 +10,14 @@ import click
 
 from capabilities.rules.product import DMS
 from deployments.rules.states import UPDATE_ENDED, UpdateState
-from dmsweb.cli.accounts.price import agreed, call_agreed
-from dmsweb.cli.change.following import tell_failed
+from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
+from dmsweb.cli.change.updates import print_failed_instance_log
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import deployment_argument, meant
-from dmsweb.cli.deployment.waiting import Steps, events_so_far, rest
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
+from dmsweb.cli.deployment.waiting import EventPrinter, fetch_event_count, sleep_before_next_poll
 from node.machine.rules.quantities import format_byte_size
 
 MOVE: Final = "/dms/node/deployment/move"
@@ -25,7 +25,7 @@ STATE: Final = "/dms/node/deployment/info/move"
 PROGRESS_S = 5.0
 
 
-@verb("move", help="Move a running deployment with its volumes to another node or site.")
+@cli_command("move", help="Move a running deployment with its volumes to another node or site.")
 @deployment_argument
 @click.option("--to", default="", metavar="MACHINE", help="A node or a site; default: any other machine.")
 @click.option("--only", "nodes", multiple=True, metavar="NODE", help="Move only this node of the ensemble.")
@@ -40,7 +40,7 @@ PROGRESS_S = 5.0
 @click.option(
     "--timeout", type=Seconds(0), default=86_400.0, help="With --wait: seconds to wait; then exit code 3."
 )
-@agreed
+@accept_price_option
 def move(
     session: Session,
     deployment: str,
@@ -53,54 +53,62 @@ def move(
     yes: bool,
 ) -> None:
     """Invoke /dms/node/deployment/move."""
-    asked = {"ID": meant(session, deployment), "To": to, "Nodes": list(nodes), "DeadlineSeconds": deadline}
-    route = session.call(MOVE, asked | {"DryRun": True})
+    request = {
+        "ID": resolve_deployment_name(session, deployment),
+        "To": to,
+        "Nodes": list(nodes),
+        "DeadlineSeconds": deadline,
+    }
+    route = session.call(MOVE, request | {"DryRun": True})
     key = route["ID"]
     if dry_run or not route["Nodes"]:
-        session.show(route, "\n".join(_lines(route)))
+        session.show(route, "\n".join(_describe_move(route)))
         return
-    session.output.log("\n".join(_lines(route)))
-    told = events_so_far(session, key)
-    route = call_agreed(session, MOVE, asked | {"ID": key}, yes=yes)
+    session.output.log("\n".join(_describe_move(route)))
+    event_offset = fetch_event_count(session, key)
+    route = call_with_price_confirmation(session, MOVE, request | {"ID": key}, yes=yes)
     hint = f"{DMS} show {key[:8]} shows its progress, {DMS} cancel {key[:8]} goes back"
     if not wait:
         session.show(route, f"{route['Name']} is being moved; {hint}")
         return
-    state = _wait(session, key, timeout, told)
+    state = _wait_for_move(session, key, timeout, event_offset)
     if state["State"] not in UPDATE_ENDED:
-        words, code = f"is still being moved after {timeout:g} s; {hint}", EXIT_TIMED_OUT
+        outcome, code = f"is still being moved after {timeout:g} s; {hint}", EXIT_TIMED_OUT
     elif state["State"] == UpdateState.DONE:
-        words, code = "has moved", 0
+        outcome, code = "has moved", 0
     else:
-        words, code = f"has not moved: {state['Reason']}", EXIT_FAILED
-    session.show({**route, **state}, f"{route['Name']} {words}")
-    tell_failed(session, state["Failed"])
+        outcome, code = f"has not moved: {state['Reason']}", EXIT_FAILED
+    session.show({**route, **state}, f"{route['Name']} {outcome}")
+    print_failed_instance_log(session, state["Failed"])
     session.exit(code)
 
 
-def _lines(route: answers.MoveResponse) -> Iterator[str]:
+def _describe_move(route: answers.MoveResponse) -> Iterator[str]:
     if not route["Nodes"]:
         yield f"{route['Name']} runs on {route['To']} already" if route["To"] else "nothing of it runs"
     for node in route["Nodes"]:
         yield f"{node['Name']} moves from {node['From']} to {route['To'] or 'another machine'}"
         yield from (
-            f"  with the volume {one['Name']} ({format_byte_size(one['Bytes'])})" for one in node["Volumes"]
+            f"  with the volume {volume['Name']} ({format_byte_size(volume['Bytes'])})"
+            for volume in node["Volumes"]
         )
     yield from route["Notes"]
 
 
-def _wait(session: Session, key: str, timeout: float, told: int) -> answers.MoveState:
+def _wait_for_move(session: Session, key: str, timeout: float, event_offset: int) -> answers.MoveState:
     """Show the steps of a move until it has ended or the time is over; return it as last seen."""
-    steps, began = Steps(session, key, told), time.monotonic()
-    said_at, said = began, 0
+    steps, started_at = EventPrinter(session, key, event_offset), time.monotonic()
+    reported_at, reported_bytes = started_at, 0
     while True:
         state = session.call(STATE, {"ID": key})
         now = time.monotonic()
-        over = state["State"] in UPDATE_ENDED or now > began + timeout
-        steps.tell(last=over)
-        if over:
+        finished = state["State"] in UPDATE_ENDED or now > started_at + timeout
+        steps.print_new_events(last=finished)
+        if finished:
             return state
-        if state["SentBytes"] != said and now > said_at + PROGRESS_S:
-            said_at, said = now, state["SentBytes"]
-            session.output.log(f"copied {format_byte_size(said)} of {format_byte_size(state['TotalBytes'])}")
-        rest(began)
+        if state["SentBytes"] != reported_bytes and now > reported_at + PROGRESS_S:
+            reported_at, reported_bytes = now, state["SentBytes"]
+            session.output.log(
+                f"copied {format_byte_size(reported_bytes)} of {format_byte_size(state['TotalBytes'])}"
+            )
+        sleep_before_next_poll(started_at)

@@ -8,21 +8,21 @@ import click
 
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.limits import SERVICE_REPLICAS
-from dmsweb.cli.change.following import How, carry_out, change_options, tell_plan
-from dmsweb.cli.common.completion import deployment_names
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import meant
+from dmsweb.cli.change.updates import ChangeOptions, change_options, print_change_plan, submit_change
+from dmsweb.cli.common.completion import complete_deployment_names
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.project import resolve_deployment_name
 
 _COUNT = re.compile(r"([^=]+)=([0-9]{1,9})")
 
 
-@verb("scale", help=f"Give services other numbers of copies: {DMS} scale shop web=3 worker=0.")
+@cli_command("scale", help=f"Give services other numbers of copies: {DMS} scale shop web=3 worker=0.")
 @click.argument(
     "words",
     metavar="[DEPLOYMENT] SERVICE=COPIES...",
     nargs=-1,
     required=True,
-    shell_complete=deployment_names,
+    shell_complete=complete_deployment_names,
 )
 @click.option(
     "--spread/--no-spread",
@@ -30,18 +30,20 @@ _COUNT = re.compile(r"([^=]+)=([0-9]{1,9})")
     help="Whether their copies go to different machines. Default: as it is.",
 )
 @change_options
-def scale(session: Session, words: tuple[str, ...], spread: bool | None, how: How) -> None:
+def scale(session: Session, words: tuple[str, ...], spread: bool | None, how: ChangeOptions) -> None:
     """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update/scale."""
-    named = "" if "=" in words[0] else words[0]
-    asked = {"Replicas": counts_of(words[1:] if named else words), "Spread": spread}
-    plan = session.call("/dms/node/deployment/update/plan", {"ID": meant(session, named), **asked})
-    tell_plan(session, plan, how)
-    carry_out(session, "/dms/node/deployment/update/scale", {"ID": plan["ID"], **asked}, plan, how)
+    deployment = "" if "=" in words[0] else words[0]
+    request = {"Replicas": parse_replica_counts(words[1:] if deployment else words), "Spread": spread}
+    plan = session.call(
+        "/dms/node/deployment/update/plan", {"ID": resolve_deployment_name(session, deployment), **request}
+    )
+    print_change_plan(session, plan, how)
+    submit_change(session, "/dms/node/deployment/update/scale", {"ID": plan["ID"], **request}, plan, how)
 
 
-def counts_of(words: tuple[str, ...]) -> dict[str, int]:
+def parse_replica_counts(words: tuple[str, ...]) -> dict[str, int]:
     """Return the number of copies for each service."""
-    found: dict[str, int] = {}
+    counts: dict[str, int] = {}
     for word in words or ("",):
         match = _COUNT.fullmatch(word)
         if match is None or int(match[2]) > SERVICE_REPLICAS.most:
@@ -49,7 +51,7 @@ def counts_of(words: tuple[str, ...]) -> dict[str, int]:
             raise click.UsageError(
                 f"{wrong}give SERVICE=COPIES, such as web=3, with 0 to {SERVICE_REPLICAS.most}"
             )
-        if match[1] in found:
+        if match[1] in counts:
             raise click.UsageError(f"{match[1]} has two numbers")
-        found[match[1]] = int(match[2])
-    return found
+        counts[match[1]] = int(match[2])
+    return counts

@@ -8,25 +8,25 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.change.differences import difference_lines
-from dmsweb.cli.change.following import (
-    How,
-    carry_out,
+from dmsweb.cli.change.differences import format_difference_lines
+from dmsweb.cli.change.updates import (
+    ChangeOptions,
     change_options,
-    follow,
-    tell_plan,
+    follow_update,
+    print_change_plan,
+    submit_change,
     timeout_option,
     wait_option,
 )
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.output import EXIT_TIMED_OUT, Output, moment, table
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import called, deployment_argument, meant
-from dmsweb.cli.deployment.waiting import events_so_far, rest
+from dmsweb.cli.common.output import EXIT_TIMED_OUT, Output, build_table, format_timestamp
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.project import deployment_argument, fetch_display_name, resolve_deployment_name
+from dmsweb.cli.deployment.waiting import fetch_event_count, sleep_before_next_poll
 from node.pages.rules.states import get_state_label
 
 
-@verb(
+@cli_command(
     "history",
     help="List the versions of a deployment. With one VERSION, show what it has changed; with two, their difference.",
 )
@@ -38,32 +38,39 @@ def history(session: Session, deployment: str, versions: tuple[int, ...], limit:
     """Invoke /dms/node/deployment/info/history, or /dms/node/deployment/info/difference."""
     if len(versions) > 2:
         raise click.UsageError("give one version or two")
-    key = meant(session, deployment)
+    key = resolve_deployment_name(session, deployment)
     if versions:
-        asked = {"ID": key, "From": versions[0] if len(versions) == 2 else None, "To": versions[-1]}
-        found = session.call("/dms/node/deployment/info/difference", asked)
-        title = f"from version {found['From']} to" if "From" in found else "the first is"
-        lines = [f"{title} version {found['To']}", *difference_lines(found["Difference"])]
-        session.show(found, "\n".join(lines))
+        request = {"ID": key, "From": versions[0] if len(versions) == 2 else None, "To": versions[-1]}
+        difference = session.call("/dms/node/deployment/info/difference", request)
+        title = f"from version {difference['From']} to" if "From" in difference else "the first is"
+        lines = [f"{title} version {difference['To']}", *format_difference_lines(difference["Difference"])]
+        session.show(difference, "\n".join(lines))
         return
-    answer = session.call("/dms/node/deployment/info/history", {"ID": key, "Limit": limit, "Offset": offset})
+    response = session.call(
+        "/dms/node/deployment/info/history", {"ID": key, "Limit": limit, "Offset": offset}
+    )
 
-    def people(out: Output) -> None:
-        out.table(table(["version", "state", "when", "who", "note"], list(map(_row, answer["Versions"]))))
-        if (more := answer["Total"] - offset - limit) > 0:
-            out.line(f"{more} more: --offset {offset + limit}")
+    def render(out: Output) -> None:
+        out.print_table(
+            build_table(
+                ["version", "state", "when", "who", "note"],
+                list(map(_build_version_row, response["Versions"])),
+            )
+        )
+        if (more := response["Total"] - offset - limit) > 0:
+            out.print_line(f"{more} more: --offset {offset + limit}")
 
-    session.show(answer, people)
+    session.show(response, render)
 
 
-def _row(entry: answers.Entry) -> list[str]:
-    unwell = entry["state"] in ("failed", "cancelled", "paused")
-    note = "; ".join(filter(None, (entry["note"], entry["update"]["reason"] if unwell else "")))
+def _build_version_row(entry: answers.Entry) -> list[str]:
+    has_reason = entry["state"] in ("failed", "cancelled", "paused")
+    note = "; ".join(filter(None, (entry["note"], entry["update"]["reason"] if has_reason else "")))
     state = get_state_label(entry["state"])
-    return [str(entry["number"]), state, moment(entry["created_at"]), entry["author_name"], note]
+    return [str(entry["number"]), state, format_timestamp(entry["created_at"]), entry["author_name"], note]
 
 
-@verb("rollback", help="Go back to an earlier version. What was written to volumes stays as it is.")
+@cli_command("rollback", help="Go back to an earlier version. What was written to volumes stays as it is.")
 @deployment_argument
 @click.option(
     "--to",
@@ -78,34 +85,36 @@ def _row(entry: answers.Entry) -> list[str]:
 @click.option("--skip-tasks", is_flag=True, help="Run no completed task again, such as an older migration.")
 @change_options
 def rollback(
-    session: Session, deployment: str, to: int | None, keep_copies: bool, skip_tasks: bool, how: How
+    session: Session, deployment: str, to: int | None, keep_copies: bool, skip_tasks: bool, how: ChangeOptions
 ) -> None:
     """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update/rollback."""
-    kept = {name: True for name, given in (("KeepCopies", keep_copies), ("SkipTasks", skip_tasks)) if given}
-    asked = {"ID": meant(session, deployment), "To": to, **kept}
-    plan = session.call("/dms/node/deployment/update/plan", asked)
-    tell_plan(session, plan, how)
-    asked = {"ID": plan["ID"], "To": plan["To"], **kept}
-    carry_out(session, "/dms/node/deployment/update/rollback", asked, plan, how)
+    flags = {
+        name: True for name, enabled in (("KeepCopies", keep_copies), ("SkipTasks", skip_tasks)) if enabled
+    }
+    request = {"ID": resolve_deployment_name(session, deployment), "To": to, **flags}
+    plan = session.call("/dms/node/deployment/update/plan", request)
+    print_change_plan(session, plan, how)
+    request = {"ID": plan["ID"], "To": plan["To"], **flags}
+    submit_change(session, "/dms/node/deployment/update/rollback", request, plan, how)
 
 
-@verb("promote", help="Let an update go on beyond its canaries.")
+@cli_command("promote", help="Let an update go on beyond its canaries.")
 @deployment_argument
 @wait_option
 @timeout_option
 def promote(session: Session, deployment: str, wait: bool, timeout: float) -> None:
-    key = meant(session, deployment)
-    told = events_so_far(session, session.deployment(key)["id"]) if wait else 0
-    answer = session.call("/dms/node/deployment/update/promote", {"ID": key})
-    result = {"id": answer["ID"], "version": answer["Version"], "changed": True}
+    key = resolve_deployment_name(session, deployment)
+    event_offset = fetch_event_count(session, session.deployment(key)["id"]) if wait else 0
+    response = session.call("/dms/node/deployment/update/promote", {"ID": key})
+    result = {"id": response["ID"], "version": response["Version"], "changed": True}
     if wait:
-        follow(session, result, timeout, told)
+        follow_update(session, result, timeout, event_offset)
     else:
-        said = f"the update of {called(session, key)} to version {answer['Version']} goes on"
-        session.show(result, said)
+        message = f"the update of {fetch_display_name(session, key)} to version {response['Version']} goes on"
+        session.show(result, message)
 
 
-def update_cancelled(session: Session, deployment: str, wait: bool, timeout: float) -> bool:
+def cancel_update_if_active(session: Session, deployment: str, wait: bool, timeout: float) -> bool:
     """Cancel the update of a deployment; return False if none is under way."""
     try:
         document = session.deployment(deployment)
@@ -116,13 +125,13 @@ def update_cancelled(session: Session, deployment: str, wait: bool, timeout: flo
     # Releases before 0.3 have no updates.
     if not document.get("update"):
         return False
-    key, began = document["id"], time.monotonic()
-    answer = session.call("/dms/node/deployment/update/cancel", {"ID": key})
-    while wait and document["update"] and time.monotonic() < began + timeout:
-        rest(began)
+    key, started_at = document["id"], time.monotonic()
+    response = session.call("/dms/node/deployment/update/cancel", {"ID": key})
+    while wait and document["update"] and time.monotonic() < started_at + timeout:
+        sleep_before_next_poll(started_at)
         document = session.deployment(key)
-    words = f"{'going back to' if document['update'] else 'back at'} version {answer['Version']}"
-    session.show(answer, f"{words}; {document['name']} keeps running until {DMS} stop {key[:8]}")
+    message = f"{'going back to' if document['update'] else 'back at'} version {response['Version']}"
+    session.show(response, f"{message}; {document['name']} keeps running until {DMS} stop {key[:8]}")
     if wait and document["update"]:
         session.exit(EXIT_TIMED_OUT)
     return True

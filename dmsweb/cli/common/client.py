@@ -22,24 +22,31 @@ from capabilities.rules.product import DMS, MANAGE
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs import frames
 from deployments.access.logs.frames import Frame
-from dmsweb.cli.common.connections import CHUNK_BYTES, Body, Params, connections_to, query_of, refusal_of
+from dmsweb.cli.common.connections import (
+    CHUNK_BYTES,
+    Params,
+    RequestBody,
+    create_connection_pool,
+    encode_query,
+    translate_http_error,
+)
 from dmsweb.home import Home
-from dmsweb.launch.processes.members import site_urls
+from dmsweb.launch.processes.members import list_site_urls
 from node.actors.rules.impact import ASK, CONFIRM_HEADER
 
 CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 60.0
-GET_ONE = f"{DMS} user token NAME creates one; run it on that site's machine"
+TOKEN_HINT = f"{DMS} user token NAME creates one; run it on that site's machine"
 
 
-class Answered(Refusal):
+class SiteRefusal(Refusal):
     """A refusal that came from the site; `document` is the problem document that it sent."""
 
     def __init__(self, document: Mapping[str, Any], status: int) -> None:
-        unnamed = "timed_out" if status == HTTPStatus.REQUEST_TIMEOUT else "refused"
-        code = str(document.get("type", "")).rpartition(":")[2] or unnamed
-        said = (document.get(name) for name in ("detail", "title", "error"))
-        detail = str(next(filter(None, said), f"the site answered {status}"))
+        default_code = "timed_out" if status == HTTPStatus.REQUEST_TIMEOUT else "refused"
+        code = str(document.get("type", "")).rpartition(":")[2] or default_code
+        messages = (document.get(name) for name in ("detail", "title", "error"))
+        detail = str(next(filter(None, messages), f"the site answered {status}"))
         super().__init__(code, detail, status=status, hint=str(document.get("hint", "")))
         self.document = dict(document)
 
@@ -59,7 +66,7 @@ class Client:
     _http: PoolManager | None = field(default=None, repr=False)
 
     @classmethod
-    def to(cls, home: Home, url: str = "", token: str = "") -> Client:
+    def connect(cls, home: Home, url: str = "", token: str = "") -> Client:
         """Return the client of `url`, or of the home's own site if `url` is empty.
 
         Raises Refusal if there is no token or the home's site does not run.
@@ -67,10 +74,10 @@ class Client:
         if url:
             if not token:
                 raise Refusal("no_token", f"{url} needs a token", hint="give --token TOKEN or set DMS_TOKEN")
-            _check(url, token)
+            _validate_url_and_token(url, token)
             return cls(url.rstrip("/"), token, False, home)
         try:
-            urls = site_urls(home)
+            urls = list_site_urls(home)
         except PermissionError as error:
             raise Refusal(
                 "not_allowed",
@@ -78,7 +85,7 @@ class Client:
                 hint="run this as the user who started the site, or give --url URL --token TOKEN",
             ) from None
         if not urls:
-            raise site_down(home)
+            raise build_site_down_refusal(home)
         if not token:
             try:
                 token = home.path("secrets", "cli-token").read_text().strip()
@@ -99,10 +106,10 @@ class Client:
         if self.local and self.url.startswith("http://"):
             # Plain HTTP needs no certificate, and loading the machine's certificates takes longer than a call.
             return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        own = self.home.path("tls", "certificate.pem")
-        if not (self.local and self.url.startswith("https://") and own.exists()):
+        certificate = self.home.path("tls", "certificate.pem")
+        if not (self.local and self.url.startswith("https://") and certificate.exists()):
             return True
-        context = ssl.create_default_context(cafile=str(own))
+        context = ssl.create_default_context(cafile=str(certificate))
         # The site may listen on any address. Only its own certificate is trusted here, so the name adds nothing.
         context.check_hostname = False
         return context
@@ -111,7 +118,7 @@ class Client:
     def http(self) -> PoolManager:
         """The HTTP connections. They use a proxy from the environment only for other sites."""
         if self._http is None:
-            self._http = connections_to(self.url, self.trust, direct=self.local)
+            self._http = create_connection_pool(self.url, self.trust, direct=self.local)
         return self._http
 
     def call(
@@ -142,7 +149,7 @@ class Client:
         content_type: str = "application/json",
     ) -> Any:
         """Post a body unchanged, by default JSON, and return the JSON of the answer, of any type. Raises Refusal."""
-        return self._answer("POST", path, None, Body.of(body, content_type), timeout_s)
+        return self._request_json("POST", path, None, RequestBody.from_bytes(body, content_type), timeout_s)
 
     def send(
         self,
@@ -155,52 +162,54 @@ class Client:
         headers: Mapping[str, str] | None = None,
     ) -> dict[str, Any]:
         """Send one request and return the JSON object of the answer. Raises Refusal."""
-        document = self._answer(
-            method, path, params, None if json is None else Body.json(json), timeout_s, headers
+        document = self._request_json(
+            method, path, params, None if json is None else RequestBody.from_json(json), timeout_s, headers
         )
         if not isinstance(document, dict):
-            raise _not_a_site(self.url)
+            raise _build_not_a_site_refusal(self.url)
         return document
 
-    def _answer(
+    def _request_json(
         self,
         method: str,
         path: str,
         params: Params | None,
-        body: Body | None,
+        body: RequestBody | None,
         timeout_s: float | None,
         headers: Mapping[str, str] | None = None,
     ) -> Any:
-        with self._faults():
-            data = self._open(method, path, params, _timeout(timeout_s, body), body, headers).data
+        with self._translate_errors():
+            data = self._open(method, path, params, _build_timeout(timeout_s, body), body, headers).data
         try:
             return loads(data)
         except ValueError:
-            raise _not_a_site(self.url) from None
+            raise _build_not_a_site_refusal(self.url) from None
 
-    def carry(
+    def open_transfer(
         self, path: str, *, params: Mapping[str, str] | None = None, body: Iterable[bytes] = (), size: int = 0
     ) -> BaseHTTPResponse:
         """Send a body of `size` bytes, or open a large answer. Raises Refusal."""
-        sent = Body(body, size, "application/octet-stream") if size else None
-        with self._faults():
-            return self._open("POST" if size else "GET", path, params, _timeout(READ_TIMEOUT_S, sent), sent)
+        sent = RequestBody(body, size, "application/octet-stream") if size else None
+        with self._translate_errors():
+            return self._open(
+                "POST" if size else "GET", path, params, _build_timeout(READ_TIMEOUT_S, sent), sent
+            )
 
     def stream(self, path: str, **params: Any) -> Iterator[bytes]:
         """Yield the chunks of a text stream as they arrive, without a time limit. Raises Refusal."""
-        with self._followed(path, params) as response:
-            yield from _chunks(response)
+        with self._open_stream(path, params) as response:
+            yield from _iter_chunks(response)
 
     def log(self, path: str, **params: Any) -> Iterator[Frame]:
         """Yield the frames of a log: its text, and notices about it. Raises Refusal if the log breaks off early.
 
         A site of an earlier release sends notices as part of the text.
         """
-        with self._followed(path, params | {"frames": "1"}) as response:
+        with self._open_stream(path, params | {"frames": "1"}) as response:
             if not response.headers.get("Content-Type", "").startswith(frames.CONTENT_TYPE):
-                yield from ((frames.TEXT, chunk) for chunk in _chunks(response))
+                yield from ((frames.TEXT, chunk) for chunk in _iter_chunks(response))
                 return
-            for kind, payload in frames.decode_log_frames(_chunks(response)):
+            for kind, payload in frames.decode_log_frames(_iter_chunks(response)):
                 if kind == frames.END:
                     return
                 if kind == frames.BROKEN:
@@ -209,8 +218,8 @@ class Client:
         raise Refusal("log_broken", "the log broke off before its end", status=502, hint="try again")
 
     @contextmanager
-    def _followed(self, path: str, params: Params) -> Iterator[BaseHTTPResponse]:
-        with self._faults():
+    def _open_stream(self, path: str, params: Params) -> Iterator[BaseHTTPResponse]:
+        with self._translate_errors():
             try:
                 with self._open(
                     "GET", path, params, Timeout(connect=CONNECT_TIMEOUT_S, read=None)
@@ -224,8 +233,8 @@ class Client:
         """Ask again after a stream broke off: the site does that when the right ends, and cannot say why there."""
         try:
             with suppress(HTTPError):
-                self._open("GET", path, params, _timeout(None, None)).close()
-        except Answered as refusal:
+                self._open("GET", path, params, _build_timeout(None, None)).close()
+        except SiteRefusal as refusal:
             if refusal.status in (401, 403, 404):
                 raise refusal from None
 
@@ -235,10 +244,10 @@ class Client:
         path: str,
         params: Params | None,
         timeout: Timeout,
-        body: Body | None = None,
+        body: RequestBody | None = None,
         more_headers: Mapping[str, str] | None = None,
     ) -> BaseHTTPResponse:
-        """Send a request and return the answer before its body is read. Raises Answered if the site refuses."""
+        """Send a request and return the answer before its body is read. Raises SiteRefusal if the site refuses."""
         headers = {
             "Authorization": f"Bearer {self.token}",
             "Accept": "application/json, application/problem+json, text/plain",
@@ -253,7 +262,7 @@ class Client:
             headers |= {"Content-Type": body.content_type, "Content-Length": str(body.size)}
         response = self.http.urlopen(
             method,
-            f"{self.url}/api/v1{path}{query_of(params or {})}",
+            f"{self.url}/api/v1{path}{encode_query(params or {})}",
             body=body.content if body else None,
             headers=headers,
             timeout=timeout,
@@ -261,31 +270,31 @@ class Client:
             preload_content=False,
         )
         if response.status >= HTTPStatus.BAD_REQUEST:
-            raise _answered(response)
+            raise _parse_refusal(response)
         return response
 
     @contextmanager
-    def _faults(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
-        except HTTPError as fault:
-            refusal = refusal_of(fault, self.url)
+        except HTTPError as error:
+            refusal = translate_http_error(error, self.url)
             down = self.local and refusal.code in ("connection_refused", "unreachable")
-            raise site_down(self.home) if down else refusal from None
+            raise build_site_down_refusal(self.home) if down else refusal from None
 
 
-def _timeout(asked_s: float | None, body: Body | None) -> Timeout:
+def _build_timeout(requested_s: float | None, body: RequestBody | None) -> Timeout:
     """urllib3 sends within its time to connect, so a body that does not fit into the socket needs more of that."""
-    waits_s = READ_TIMEOUT_S if asked_s is None else asked_s
-    small = asked_s is None and (body is None or body.size <= CHUNK_BYTES)
-    return Timeout(connect=CONNECT_TIMEOUT_S if small else waits_s, read=waits_s)
+    timeout_s = READ_TIMEOUT_S if requested_s is None else requested_s
+    small = requested_s is None and (body is None or body.size <= CHUNK_BYTES)
+    return Timeout(connect=CONNECT_TIMEOUT_S if small else timeout_s, read=timeout_s)
 
 
-def _chunks(response: BaseHTTPResponse) -> Iterator[bytes]:
+def _iter_chunks(response: BaseHTTPResponse) -> Iterator[bytes]:
     return iter(partial(response.read1, CHUNK_BYTES), b"")
 
 
-def _check(url: str, token: str) -> None:
+def _validate_url_and_token(url: str, token: str) -> None:
     """Raise Refusal if `url` cannot be the address of a site or `token` cannot be a token."""
     try:
         address = parse_url(url)
@@ -296,10 +305,10 @@ def _check(url: str, token: str) -> None:
             "bad_url", f"{url!r} is not the address of a site", hint="write for example http://127.0.0.1:8765"
         )
     if not (token.isascii() and token.isprintable()):
-        raise Refusal("no_token", "the token contains characters that no token has", hint=GET_ONE)
+        raise Refusal("no_token", "the token contains characters that no token has", hint=TOKEN_HINT)
 
 
-def site_down(home: Home) -> Refusal:
+def build_site_down_refusal(home: Home) -> Refusal:
     """Return the refusal for a verb that needs a running site."""
     return Refusal(
         "site_down",
@@ -309,11 +318,11 @@ def site_down(home: Home) -> Refusal:
     )
 
 
-def _not_a_site(url: str) -> Refusal:
+def _build_not_a_site_refusal(url: str) -> Refusal:
     return Refusal("not_a_site", f"{url} does not answer like a DMS site", hint="check the address of --url")
 
 
-def _answered(response: BaseHTTPResponse) -> Refusal:
+def _parse_refusal(response: BaseHTTPResponse) -> Refusal:
     try:
         document = loads(response.data)
     except ValueError:
@@ -321,5 +330,5 @@ def _answered(response: BaseHTTPResponse) -> Refusal:
     if not isinstance(document, dict):
         document = {"detail": f"the site answered {response.status} {response.reason}"}
     if response.status == HTTPStatus.UNAUTHORIZED:
-        document = {**document, "detail": "the site does not accept the token", "hint": GET_ONE}
-    return Answered(document, response.status)
+        document = {**document, "detail": "the site does not accept the token", "hint": TOKEN_HINT}
+    return SiteRefusal(document, response.status)

@@ -6,22 +6,22 @@ import click
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.session import Session, apply, use_login
+from dmsweb.cli.common.session import Session, apply_global_options, use_saved_login
 
 TIMEOUT_S = 1.5
-SHOWN = 100
+MAX_COMPLETIONS = 100
 
 
-def deployment_names(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
+def complete_deployment_names(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
     """Return the names of the newest deployments that begin with the typed letters; after a slash, `owner/name`."""
     _, slash, word = incomplete.rpartition("/")
     session = ctx.find_object(Session) or Session()
     for options in (ctx.parent.params if ctx.parent else {}, ctx.params):
-        apply(session, options)
+        apply_global_options(session, options)
     try:
-        use_login(session)
+        use_saved_login(session)
         rows: list[answers.Deployment] = session.client.send(
-            "GET", "/deployments/", params={"limit": SHOWN, "search": word}, timeout_s=TIMEOUT_S
+            "GET", "/deployments/", params={"limit": MAX_COMPLETIONS, "search": word}, timeout_s=TIMEOUT_S
         )["items"]
     except (Refusal, OSError, ValueError):
         return []
@@ -30,5 +30,5 @@ def deployment_names(ctx: click.Context, param: click.Parameter, incomplete: str
 
 
 deployments_argument = click.argument(
-    "deployments", nargs=-1, required=True, metavar="DEPLOYMENT...", shell_complete=deployment_names
+    "deployments", nargs=-1, required=True, metavar="DEPLOYMENT...", shell_complete=complete_deployment_names
 )

@@ -24,7 +24,7 @@ KEPT_CONNECTIONS = 20
 
 
 @dataclass(frozen=True, slots=True)
-class Body:
+class RequestBody:
     """The body of a request. The time limit for sending applies to each piece of `content`."""
 
     content: Iterable[bytes]
@@ -32,29 +32,29 @@ class Body:
     content_type: str
 
     @classmethod
-    def of(cls, data: bytes, content_type: str) -> Body:
+    def from_bytes(cls, data: bytes, content_type: str) -> RequestBody:
         """Return the body with these bytes."""
         pieces = (data[at : at + CHUNK_BYTES] for at in range(0, len(data), CHUNK_BYTES))
         return cls(pieces, len(data), content_type)
 
     @classmethod
-    def json(cls, document: Mapping[str, Any]) -> Body:
+    def from_json(cls, document: Mapping[str, Any]) -> RequestBody:
         """Return the body with a JSON object."""
         text = json.dumps(document, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
-        return cls.of(text.encode(), "application/json")
+        return cls.from_bytes(text.encode(), "application/json")
 
 
-def query_of(params: Params) -> str:
+def encode_query(params: Params) -> str:
     """Return the query of an address with its question mark. A list repeats its name."""
 
-    def text(value: object) -> object:
+    def encode_value(value: object) -> object:
         return "" if value is None else json.dumps(value) if isinstance(value, bool) else value
 
-    query = urlencode({name: text(value) for name, value in params.items()}, doseq=True)
+    query = urlencode({name: encode_value(value) for name, value in params.items()}, doseq=True)
     return f"?{query}" if query else ""
 
 
-def connections_to(url: str, trust: ssl.SSLContext | bool, *, direct: bool) -> PoolManager:
+def create_connection_pool(url: str, trust: ssl.SSLContext | bool, *, direct: bool) -> PoolManager:
     """Return a pool for the site at `url`. Unless `direct`, it uses the proxy that the environment names."""
     options: dict[str, Any] = {"retries": False, "maxsize": KEPT_CONNECTIONS}
     if isinstance(trust, ssl.SSLContext):
@@ -70,18 +70,20 @@ def connections_to(url: str, trust: ssl.SSLContext | bool, *, direct: bool) -> P
 
         options["ca_certs"] = certifi.where()
     site, proxies = parse_url(url), {} if direct else getproxies()
-    named = proxies.get(site.scheme or "") or proxies.get("all")
-    if not named or proxy_bypass(f"{(site.host or '').strip('[]')}:{site.port or ''}"):
+    proxy_url = proxies.get(site.scheme or "") or proxies.get("all")
+    if not proxy_url or proxy_bypass(f"{(site.host or '').strip('[]')}:{site.port or ''}"):
         return PoolManager(**options)
-    proxy = parse_url(named if "://" in named else f"http://{named}")
+    proxy = parse_url(proxy_url if "://" in proxy_url else f"http://{proxy_url}")
     login = make_headers(proxy_basic_auth=unquote(proxy.auth)) if proxy.auth else None
     return ProxyManager(proxy.url, proxy_headers=login, **options)
 
 
-def refusal_of(fault: exceptions.HTTPError, url: str) -> Refusal:
+def translate_http_error(error: exceptions.HTTPError, url: str) -> Refusal:
     """Return the refusal for a failed exchange with the site at `url`."""
-    cause: BaseException = fault
-    while inner := cause.__cause__ or next((one for one in cause.args if isinstance(one, Exception)), None):
+    cause: BaseException = error
+    while inner := cause.__cause__ or next(
+        (argument for argument in cause.args if isinstance(argument, Exception)), None
+    ):
         cause = inner
     if isinstance(cause, TimeoutError):
         return Refusal("timed_out", f"{url} did not answer in time", hint=f"{DMS} status shows its state")
@@ -91,7 +93,7 @@ def refusal_of(fault: exceptions.HTTPError, url: str) -> Refusal:
             f"{url} refuses the connection",
             hint="check that the site runs there and that this is its port",
         )
-    if isinstance(fault, exceptions.ProtocolError | exceptions.DecodeError):
+    if isinstance(error, exceptions.ProtocolError | exceptions.DecodeError):
         return Refusal("connection_lost", f"the connection to {url} broke: {cause}", hint="try again")
     return Refusal(
         "unreachable",

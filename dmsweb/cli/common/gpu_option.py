@@ -17,5 +17,5 @@ class GpuShorthand(click.ParamType[str]):
         """Return the checked text."""
         try:
             return format_gpus(parse_gpus(str(value)))
-        except ShorthandError as fault:
-            self.fail(str(fault), param, ctx)
+        except ShorthandError as error:
+            self.fail(str(error), param, ctx)

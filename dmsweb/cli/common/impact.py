@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 Result = TypeVar("Result")
 
 
-def can_ask(session: Session) -> bool:
+def can_prompt(session: Session) -> bool:
     """Say whether somebody would see a question, and wants it."""
     return not (session.yes or session.json) and sys.stderr.isatty() and sys.stdin.isatty()
 
@@ -30,7 +30,7 @@ def show_warnings(session: Session, warnings: Sequence[str]) -> None:
 def confirm_warnings(session: Session, warnings: Sequence[str]) -> None:
     """Print warnings about a command that has not run yet. Raise Refusal if a person then declines it."""
     show_warnings(session, warnings)
-    if warnings and can_ask(session):
+    if warnings and can_prompt(session):
         confirm("Continue?", code=AFFECTS_WORK)
 
 
@@ -38,7 +38,7 @@ def run_confirmed(session: Session, attempt: Callable[[bool], tuple[Result, Sequ
     """Run a command. `attempt` gets whether to ask first, and returns the result with the warnings."""
     accepted: list[str] = []
     try:
-        result, warnings = attempt(can_ask(session))
+        result, warnings = attempt(can_prompt(session))
     except Refusal as refusal:
         if refusal.code != AFFECTS_WORK:
             raise

@@ -15,13 +15,13 @@ from capabilities.rules.times import parse_span_seconds
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
-class Finite(click.ParamType[float]):
-    """A number that is neither NaN nor infinite, and not below `least`."""
+class FiniteNumber(click.ParamType[float]):
+    """A number that is neither NaN nor infinite, and not below `minimum`."""
 
     name = "number"
 
-    def __init__(self, least: float | None = None) -> None:
-        self._range = click.FloatRange(min=least)
+    def __init__(self, minimum: float | None = None) -> None:
+        self._range = click.FloatRange(min=minimum)
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """Return the number. Any other value is a usage error."""
@@ -34,7 +34,7 @@ class Finite(click.ParamType[float]):
         return float(self._range.convert(number, param, ctx))
 
 
-class Seconds(Finite):
+class Seconds(FiniteNumber):
     """A duration: a number of seconds, or a text such as 10m."""
 
     name = "seconds"
@@ -56,8 +56,8 @@ class Size(click.ParamType[int]):
 
         try:
             return parse_bytes(value)
-        except ValueError as fault:
-            self.fail(str(fault), param, ctx)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
 
 def confirm(question: str, *, code: str) -> None:

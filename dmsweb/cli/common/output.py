@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from dmsweb.cli.common.listing import WIDTH, fitted
+from dmsweb.cli.common.listing import WIDTH, fit_rows_to_width
 
 EXIT_DONE = 0
 EXIT_FAILED = 1
@@ -32,17 +32,17 @@ class Table:
     rows: Sequence[Sequence[str]]
 
 
-def table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
-    """Return a table for `Output.table`."""
+def build_table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
+    """Return a table for `Output.print_table`."""
     return Table(headers, rows)
 
 
-def clean(text: str) -> str:
+def replace_control_characters(text: str) -> str:
     """Replace the control characters in `text`, except tabs and line breaks."""
     return _CONTROL.sub("\ufffd", text)
 
 
-def moment(text: str) -> str:
+def format_timestamp(text: str) -> str:
     """Return a time from a JSON document in a readable form, to the second."""
     return text[:19].replace("T", " ")
 
@@ -53,11 +53,11 @@ class Output:
     # Lists keep their full width.
     wide = False
 
-    def json(self, document: Any) -> None:
+    def print_json(self, document: Any) -> None:
         """Print one JSON document."""
         self._write_json(document, indent=2)
 
-    def json_line(self, document: Any) -> None:
+    def print_json_line(self, document: Any) -> None:
         """Print one line of JSON Lines."""
         self._write_json(document)
 
@@ -70,60 +70,62 @@ class Output:
         sys.stdout.write(text + "\n")
         sys.stdout.flush()
 
-    def line(self, text: str = "") -> None:
+    def print_line(self, text: str = "") -> None:
         """Print a line of text to stdout."""
-        sys.stdout.write(clean(text) + "\n")
+        sys.stdout.write(replace_control_characters(text) + "\n")
         sys.stdout.flush()
 
     def log(self, text: str) -> None:
         """Print a line of text to stderr."""
-        sys.stderr.write(clean(text) + "\n")
+        sys.stderr.write(replace_control_characters(text) + "\n")
         sys.stderr.flush()
 
-    def table(self, found: Table, empty: str = NOTHING) -> None:
+    def print_table(self, table: Table, empty: str = NOTHING) -> None:
         """Print a table, fitted to the terminal or else in full width; without rows, print `empty`."""
-        if not found.rows:
-            self.line(empty)
+        if not table.rows:
+            self.print_line(empty)
             return
         if not sys.stdout.isatty():
-            self.line("\n".join(_aligned([found.headers, *found.rows])))
+            self.print_line("\n".join(_align_rows([table.headers, *table.rows])))
             return
         from rich import box
         from rich.console import Console
         from rich.table import Table as RichTable
         from rich.text import Text
 
-        shown = RichTable(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
-        for index, header in enumerate(found.headers):
+        rich_table = RichTable(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
+        for index, header in enumerate(table.headers):
             # People copy the name in the first column into the next command, so it is never wrapped.
-            shown.add_column(header, overflow="fold", no_wrap=index == 0)
-        for row in found.rows:
-            shown.add_row(*(Text(clean(cell)) for cell in row))
-        Console(no_color="NO_COLOR" in os.environ or None, highlight=False).print(shown)
+            rich_table.add_column(header, overflow="fold", no_wrap=index == 0)
+        for row in table.rows:
+            rich_table.add_row(*(Text(replace_control_characters(cell)) for cell in row))
+        Console(no_color="NO_COLOR" in os.environ or None, highlight=False).print(rich_table)
 
-    def listing(self, found: Table, below: Sequence[Sequence[str]] = (), empty: str = NOTHING) -> None:
+    def print_listing(self, table: Table, below: Sequence[Sequence[str]] = (), empty: str = NOTHING) -> None:
         """Print a list without its empty columns, cut to the terminal's width or else to 100 columns.
 
         `below` has for each row the sentences that stand below it, which are not cut.
         """
-        if not found.rows:
-            self.line(empty)
+        if not table.rows:
+            self.print_line(empty)
             return
         width = (sys.stdout.isatty() and os.get_terminal_size(sys.stdout.fileno()).columns) or WIDTH
-        head, *lines = _aligned(fitted([found.headers, *found.rows], None if self.wide else width))
-        self.line(head)
+        head, *lines = _align_rows(
+            fit_rows_to_width([table.headers, *table.rows], None if self.wide else width)
+        )
+        self.print_line(head)
         for line, sentences in zip(lines, below or [()] * len(lines), strict=True):
-            self.line(line)
+            self.print_line(line)
             for text in filter(None, sentences):
-                self.line(textwrap.fill(text, width, initial_indent="  ", subsequent_indent="    "))
+                self.print_line(textwrap.fill(text, width, initial_indent="  ", subsequent_indent="    "))
 
-    def problem(self, document: Mapping[str, Any]) -> None:
+    def print_problem(self, document: Mapping[str, Any]) -> None:
         """Print a problem document to stderr: its detail, each reason that adds something, and its hint."""
         detail = str(document.get("detail") or document.get("title") or "refused")
         hint = str(document.get("hint") or "")
         self.log(f"dms: {detail}")
         reasons = document.get("errors")
-        lines = [reason_line(reason, hint) for reason in reasons] if isinstance(reasons, list) else []
+        lines = [format_reason_line(reason, hint) for reason in reasons] if isinstance(reasons, list) else []
         if len(lines) > 1 or (lines and not detail.endswith(lines[0])):
             for line in lines:
                 self.log(f"  - {line}")
@@ -131,14 +133,14 @@ class Output:
             self.log(f"  hint: {hint}")
 
 
-def _aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+def _align_rows(rows: Sequence[Sequence[str]]) -> list[str]:
     cells = [[cell.replace("\n", " ") for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]
 
 
-def reason_line(reason: Any, said: str = "") -> str:
-    """Return one reason of a problem document as one line without repetitions. `said` is the document's own hint."""
+def format_reason_line(reason: Any, document_hint: str = "") -> str:
+    """Return one reason of a problem document as one line without repetitions. `document_hint` is the document's own hint."""
     if not isinstance(reason, Mapping):
         return str(reason)
     text = str(reason.get("message") or "")
@@ -151,7 +153,7 @@ def reason_line(reason: Any, said: str = "") -> str:
     elif not needed and available and available not in text:
         text += f" (given {available})"
     hint = str(reason.get("hint") or "")
-    return f"{text}; {hint}" if hint and hint != said else text
+    return f"{text}; {hint}" if hint and hint != document_hint else text
 
 
 # Colours (SGR, the first group) pass. Other escape sequences are removed, and so are control characters except tabs
@@ -168,7 +170,7 @@ _UNFINISHED = re.compile(rb"(?:\x1b(?:\[[0-?]*[ -/]*|[\]PX^_][^\x07\x1b]*)?|\xc2
 HELD_MAX = 4_096
 
 
-class Safe:
+class LogSanitizer:
     """Removes harmful control sequences from a log, chunk by chunk.
 
     A sequence that is cut off at the end of a chunk is kept back until the next chunk completes it.
@@ -185,4 +187,4 @@ class Safe:
         if cut:
             start = max(len(data) - HELD_MAX, 0) + cut.start()
             data, self._held = data[:start], data[start:]
-        return _SEQUENCE.sub(lambda found: found[1] or b"", data.replace(b"\r\n", b"\n"))
+        return _SEQUENCE.sub(lambda match: match[1] or b"", data.replace(b"\r\n", b"\n"))

@@ -23,7 +23,7 @@ class SavedLogin:
     def load(cls, home: Home) -> SavedLogin | None:
         """Return the saved login, or None."""
         try:
-            document = json.loads(_path(home).read_text(encoding="utf-8"))
+            document = json.loads(_get_login_path(home).read_text(encoding="utf-8"))
             return cls(str(document["url"]), str(document["token"]))
         except (OSError, ValueError, KeyError, TypeError):
             return None
@@ -31,11 +31,11 @@ class SavedLogin:
     @staticmethod
     def delete(home: Home) -> None:
         """Delete the saved login."""
-        _path(home).unlink(missing_ok=True)
+        _get_login_path(home).unlink(missing_ok=True)
 
     def save(self, home: Home) -> None:
         """Write the login so that only this user can read it."""
-        path = _path(home)
+        path = _get_login_path(home)
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         temporary = path.with_suffix(".new")
         temporary.unlink(missing_ok=True)
@@ -44,5 +44,5 @@ class SavedLogin:
         temporary.replace(path)
 
 
-def _path(home: Home) -> Path:
+def _get_login_path(home: Home) -> Path:
     return home.root / FILE

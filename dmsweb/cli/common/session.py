@@ -5,7 +5,7 @@
     def status(session: Session, name: str) -> None:
         session.show(session.get("/nodes/"), "...")
 
-`simple.py` declares the verbs that need only one behavior. The options --json, --home, --url and --token may
+`behavior_commands.py` declares the verbs that need only one behavior. The options --json, --home, --url and --token may
 stand before or after the verb.
 """
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 UTF8 = codecs.getincrementaldecoder("utf-8")
 # These verbs change the machine, not only the site.
-ROOTS = ("install", "upgrade", "uninstall", "testbed")
+ROOT_COMMANDS = ("install", "upgrade", "uninstall", "testbed")
 OPTIONS = ("json", "home", "url", "token")
 HELP_OPTIONS = ["--help", "-h"]
 ALIASES = {"ls": "list", "rm": "delete", "inspect": "show"}
@@ -70,7 +70,7 @@ class Session:
         if self._client is None:
             from dmsweb.cli.common.client import Client
 
-            self._client = Client.to(self.home, self.url, self.token)
+            self._client = Client.connect(self.home, self.url, self.token)
         return self._client
 
     @answers.of_call
@@ -80,30 +80,30 @@ class Session:
         """Invoke the behavior `path` and return its response. Raises Refusal, but waits for a deployment that wakes."""
 
         def attempt(ask_first: bool) -> tuple[object, list[str]]:
-            answer = self.client.call(path, payload or {}, timeout_s=timeout_s, ask_first=ask_first)
-            return answer, answer.get(FIELD, [])
+            response = self.client.call(path, payload or {}, timeout_s=timeout_s, ask_first=ask_first)
+            return response, response.get(FIELD, [])
 
-        began, said = time.monotonic(), ""
+        started_at, last_detail = time.monotonic(), ""
         while True:
             try:
                 return run_confirmed(self, attempt)
             except Refusal as refusal:
                 if refusal.code != WAKING:
                     raise
-                if refusal.detail != said:
-                    self.output.log(said := refusal.detail)
-            time.sleep(min(0.5 + (time.monotonic() - began) / 10, 15))
+                if refusal.detail != last_detail:
+                    self.output.log(last_detail := refusal.detail)
+            time.sleep(min(0.5 + (time.monotonic() - started_at) / 10, 15))
 
     @answers.of_whole
     def whole(self, path: str, member: str, *, at_once: int = 1000, **payload: Any) -> object:
         """Return the response of a behavior that answers in pages; its `member` holds the items of all pages."""
-        answer = self.call(path, {**payload, "Limit": at_once})
-        while len(answer[member]) < answer["Total"]:
-            more = self.call(path, {**payload, "Limit": at_once, "Offset": len(answer[member])})[member]
+        response = self.call(path, {**payload, "Limit": at_once})
+        while len(response[member]) < response["Total"]:
+            more = self.call(path, {**payload, "Limit": at_once, "Offset": len(response[member])})[member]
             if not more:
                 break
-            answer[member] += more
-        return answer
+            response[member] += more
+        return response
 
     @answers.of_get
     def get(self, path: str, **params: Any) -> object:
@@ -113,10 +113,10 @@ class Session:
     def deployment(self, key: str) -> answers.DeploymentDetail:
         """Read a deployment by its id, its name or `owner/name`. Raises Refusal."""
         owner, _, name = key.rpartition("/")
-        found: answers.DeploymentDetail = self.get(
+        deployment: answers.DeploymentDetail = self.get(
             f"/deployments/{quote(name)}/", **({"owner": owner} if owner else {})
         )
-        return found
+        return deployment
 
     @answers.of_pages
     def pages(self, path: str, *, start: int = 0, **params: Any) -> list[object]:
@@ -132,52 +132,52 @@ class Session:
         """Yield the chunks of a text stream below /api/v1. Raises Refusal."""
         return self.client.stream(path, **params)
 
-    def show(self, document: object, people: str | Callable[[Output], object]) -> None:
-        """Print the result: `document` with --json, otherwise the text `people`, or what that function prints."""
+    def show(self, document: object, render: str | Callable[[Output], object]) -> None:
+        """Print the result: `document` with --json, otherwise the text `render`, or what that function prints."""
         if self.json:
-            self.output.json(document)
-        elif isinstance(people, str):
-            self.output.line(people)
+            self.output.print_json(document)
+        elif isinstance(render, str):
+            self.output.print_line(render)
         else:
-            people(self.output)
+            render(self.output)
 
     def log(self, path: str, **params: Any) -> Iterator[Frame]:
         """Yield the frames of a log below /api/v1, as `Client.log` does."""
         return self.client.log(path, **params)
 
-    def notice(self, name: str, text: bytes) -> None:
+    def print_log_notice(self, name: str, text: bytes) -> None:
         """Print a notice about a log to stderr, or with --json as an object of its own to stdout."""
         if self.json:
-            said = text.decode("utf-8", "replace").removeprefix("... ").rstrip("\n")
-            self.output.json_line({"name": name, "notice": said})
+            message = text.decode("utf-8", "replace").removeprefix("... ").rstrip("\n")
+            self.output.print_json_line({"name": name, "notice": message})
             return
         sys.stdout.buffer.flush()
         sys.stderr.buffer.write(text)
         sys.stderr.buffer.flush()
 
-    def chunk(self, name: str, chunk: bytes) -> None:
+    def print_log_chunk(self, name: str, chunk: bytes) -> None:
         """Print a chunk of a log unchanged, or with --json as one JSON object per line."""
         if self.interrupted:
             raise KeyboardInterrupt
         if self.json:
             # A character of several bytes may be split between two chunks.
             if text := self._decoders.setdefault(name, UTF8("replace")).decode(chunk):
-                self.output.json_line({"name": name, "text": text})
+                self.output.print_json_line({"name": name, "text": text})
             return
         sys.stdout.buffer.write(chunk)
         sys.stdout.buffer.flush()
 
-    def here(self, what: str) -> None:
+    def use_local_site(self, command: str) -> None:
         """Use the site of this machine, even if DMS_URL names another. Raises Refusal if `--url` names another."""
         if self.url and self.url != os.environ.get("DMS_URL", ""):
             raise Refusal(
                 "not_over_url",
-                f"{what} works on this machine, not on the site at {self.url}",
+                f"{command} works on this machine, not on the site at {self.url}",
                 hint="omit --url, or run it on the machine of that site",
             )
         self.url = self.token = ""
-        need_linux()
-        if not os.geteuid() and what.rpartition(" ")[2] not in ROOTS:
+        require_linux()
+        if not os.geteuid() and command.rpartition(" ")[2] not in ROOT_COMMANDS:
             from dmsweb.launch.service.places import become_owner
 
             become_owner(self.home)
@@ -187,7 +187,7 @@ class Session:
         raise click.exceptions.Exit(code)
 
 
-class Verb(click.Command):
+class DmsCommand(click.Command):
     """A command whose help begins with examples."""
 
     def get_help_option_names(self, ctx: click.Context) -> list[str]:
@@ -201,7 +201,7 @@ class Verb(click.Command):
         write_help(ctx, formatter)
 
 
-class Verbs(Verb, click.Group):
+class DmsGroup(DmsCommand, click.Group):
     """A group of verbs. It knows Docker's names for some, and says what to type in place of one that it lacks."""
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
@@ -214,10 +214,10 @@ class Verbs(Verb, click.Group):
         """Return the verb and its words. An unknown name is a usage error."""
         if args[0].startswith("-") or ctx.resilient_parsing or self.get_command(ctx, args[0]):
             return super().resolve_command(ctx, args)
-        from dmsweb.cli.familiar.hints import no_verb
+        from dmsweb.cli.familiar.hints import describe_unknown_command
 
         group = ctx.command_path.partition(" ")[2]
-        raise click.UsageError(no_verb(group, args[0], self.list_commands(ctx)), ctx)
+        raise click.UsageError(describe_unknown_command(group, args[0], self.list_commands(ctx)), ctx)
 
 
 def _choose_output(ctx: click.Context, option: click.Parameter, value: str | None) -> None:
@@ -226,10 +226,10 @@ def _choose_output(ctx: click.Context, option: click.Parameter, value: str | Non
     session.output.wide |= value == "wide"
 
 
-def add_output(command: click.Command) -> None:
+def add_output_option(command: click.Command) -> None:
     """Give a verb -o and --format, unless it has such an option or passes unknown ones on."""
     spellings = ["--output", "-o", "--format"]
-    taken = {spelling for one in command.params for spelling in one.opts}
+    taken = {spelling for parameter in command.params for spelling in parameter.opts}
     if taken.isdisjoint(spellings) and not command.context_settings.get("ignore_unknown_options"):
         option = click.Option(
             spellings,
@@ -241,11 +241,11 @@ def add_output(command: click.Command) -> None:
         command.params.append(option)
 
 
-def _note_yes(ctx: click.Context, option: click.Parameter, value: bool) -> None:
+def _record_yes(ctx: click.Context, option: click.Parameter, value: bool) -> None:
     ctx.ensure_object(Session).yes |= value
 
 
-def add_yes(command: click.Command) -> None:
+def add_yes_option(command: click.Command) -> None:
     """Give a command --yes, unless it has one or passes unknown options on. The site decides which commands ask."""
     taken = any("--yes" in parameter.opts for parameter in command.params)
     if not taken and not command.context_settings.get("ignore_unknown_options"):
@@ -254,7 +254,7 @@ def add_yes(command: click.Command) -> None:
             is_flag=True,
             hidden=True,
             expose_value=False,
-            callback=_note_yes,
+            callback=_record_yes,
             help="Do not ask before affecting paused, scheduled or waiting work.",
         )
         command.params.append(option)
@@ -278,7 +278,7 @@ def common_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-def apply(session: Session, options: Mapping[str, Any]) -> None:
+def apply_global_options(session: Session, options: Mapping[str, Any]) -> None:
     """Set the given global options in the session. An option after the verb replaces one before it."""
     if options.get("json"):
         session.json = True
@@ -290,40 +290,40 @@ def apply(session: Session, options: Mapping[str, Any]) -> None:
         session.token = options["token"]
 
 
-def need_linux() -> None:
+def require_linux() -> None:
     """Raise Refusal on a machine that cannot have a site of its own, such as one with macOS."""
     if sys.platform != "linux":
         hint = f"{DMS} login URL lets this machine use a site on another one"
         raise Refusal("needs_linux", "a site needs Linux", hint=hint)
 
 
-def verb(
-    name: str, *, help: str, group: click.Group | None = None, here: bool = False, **settings: Any
+def cli_command(
+    name: str, *, help: str, group: click.Group | None = None, local_only: bool = False, **settings: Any
 ) -> Callable[[Callable[..., Any]], click.Command]:
     """Turn a function whose first argument is the Session into a command, in `group` if one is given.
 
-    With `here`, the verb works on this machine's site even if DMS_URL names another, and refuses `--url`. `settings`
+    With `local_only`, the verb works on this machine's site even if DMS_URL names another, and refuses `--url`. `settings`
     go to click; `cls` chooses the class of the command.
     """
-    kind: type[click.Command] = settings.pop("cls", Verb)
+    command_class: type[click.Command] = settings.pop("cls", DmsCommand)
 
     def decorate(function: Callable[..., Any]) -> click.Command:
         @functools.wraps(function)
         def run(**values: Any) -> Any:
             session = click.get_current_context().find_object(Session) or Session()
-            apply(session, {key: values.pop(key) for key in OPTIONS})
+            apply_global_options(session, {key: values.pop(key) for key in OPTIONS})
             session.yes |= bool(values.get("yes"))
-            if here:
-                session.here(f"{DMS} {name}")
+            if local_only:
+                session.use_local_site(f"{DMS} {name}")
             elif not session.url or not session.token:
-                use_login(session)
+                use_saved_login(session)
             return function(session, **values)
 
         make: Callable[[Callable[..., Any]], click.Command]
-        make = click.command(name, cls=kind, help=help, **settings)
+        make = click.command(name, cls=command_class, help=help, **settings)
         command = make(common_options(run))
-        add_output(command)
-        add_yes(command)
+        add_output_option(command)
+        add_yes_option(command)
         if group is not None:
             group.add_command(command)
         return command
@@ -331,24 +331,24 @@ def verb(
     return decorate
 
 
-def use_login(session: Session) -> None:
+def use_saved_login(session: Session) -> None:
     """Use the site of `login`, unless another one is named."""
     saved = SavedLogin.load(session.home)
     if saved is not None and session.url.rstrip("/") in ("", saved.url):
         session.url, session.token = saved.url, session.token or saved.token
 
 
-def verbs(name: str, *, help: str, cls: type[Verbs] = Verbs) -> click.Group:
-    """Return a group of verbs such as `key`. Its members are declared with `verb(.., group=..)`."""
+def create_command_group(name: str, *, help: str, cls: type[DmsGroup] = DmsGroup) -> click.Group:
+    """Return a group of verbs such as `key`. Its members are declared with `cli_command(.., group=..)`."""
 
     def run(**values: Any) -> None:
         session = click.get_current_context().find_object(Session) or Session()
-        apply(session, values)
+        apply_global_options(session, values)
 
     return click.group(name, cls=cls, help=help)(common_options(run))
 
 
-on_node = click.option(
+target_node_option = click.option(
     "--node",
     default="",
     metavar="NAME",
@@ -356,7 +356,7 @@ on_node = click.option(
 )
 
 
-def about(node: str, payload: Mapping[str, object] | None = None) -> dict[str, object]:
+def build_node_request(node: str, payload: Mapping[str, object] | None = None) -> dict[str, object]:
     """Return the request `payload` for a node of the site.
 
     A request for the host node gets no `Node` member, so that sites of earlier releases accept it, too.

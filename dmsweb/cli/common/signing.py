@@ -19,14 +19,14 @@ from capabilities.key.rules.wallet_accounts import is_ledger_context
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.tokens import Token, TokenList
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.rights.key import signer_of
-from dmsweb.cli.rights.key_ledger import ledger_of
+from dmsweb.cli.rights.key import load_keystore_signer
+from dmsweb.cli.rights.key_ledger import load_hardware_wallet_key
 from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import Handle
 from node.peers.rules.addresses import validate_site_url
 
 
-def signed_envelope(
+def build_signed_envelope(
     session: Session,
     behavior: str,
     payload: dict[str, object],
@@ -48,7 +48,7 @@ def signed_envelope(
 
     If `name` means a hardware wallet, a new key signs the envelope, and the wallet signs that this key acts for it.
     """
-    signer, authority = _keys(session, name)
+    signer, authority = _load_signers(session, name)
     if expiry_s is None:
         # A person must read and confirm each token on the device.
         hardware = signer is not authority
@@ -56,7 +56,7 @@ def signed_envelope(
     own = Handle.parse(session.get("/actor/handle"))
     nonce = secrets.randbits(63)
     draft = compose_envelope(
-        to=Handle() if topic else (destination(session, dest) if dest else own),
+        to=Handle() if topic else (resolve_destination(session, dest) if dest else own),
         behavior=behavior,
         sender=replace(
             Handle.from_key(signer.public, f"user-{nonce}"),
@@ -67,24 +67,24 @@ def signed_envelope(
         nonce=nonce,
         now_ns=time.time_ns(),
         timeout_s=expiry_s,
-        reply_to=_reply_path(nonce, reply, topic),
+        reply_to=_build_reply_path(nonce, reply, topic),
         topic=topic,
     )
-    tokens = _tokens(authority, draft, held)
+    tokens = _issue_tokens(authority, draft, held)
     return replace(draft, capabilities=tokens).sign(signer).document()
 
 
-def _keys(session: Session, name: str) -> tuple[Signer, Signer]:
+def _load_signers(session: Session, name: str) -> tuple[Signer, Signer]:
     """Return the key that signs the envelope and the key that it acts for. They differ only for a hardware wallet."""
     if is_ledger_context(name):
-        device = ledger_of(session, name)
+        device = load_hardware_wallet_key(session, name)
         session.output.log(f"confirm on the hardware wallet: account {device.index}, {device.address}")
         return PrivateKey.generate(), device
-    signer = signer_of(session, name)
+    signer = load_keystore_signer(session, name)
     return signer, signer
 
 
-def _tokens(signer: Signer, draft: Envelope, held: Sequence[Token]) -> bytes:
+def _issue_tokens(signer: Signer, draft: Envelope, held: Sequence[Token]) -> bytes:
     own = draft.sender.id_did
     context = CapabilityContext(did=draft.sender.did, provide=held)
     if draft.broadcast:
@@ -102,7 +102,7 @@ def _tokens(signer: Signer, draft: Envelope, held: Sequence[Token]) -> bytes:
     )
 
 
-def held_tokens(file: str) -> tuple[Token, ...]:
+def read_token_file(file: str) -> tuple[Token, ...]:
     """Return the tokens in `file`: a token list, as `cap grant` prints it, or one token. Raises Refusal."""
     try:
         data = Path(file).read_bytes()
@@ -113,40 +113,40 @@ def held_tokens(file: str) -> tuple[Token, ...]:
     return TokenList.parse(data).tokens
 
 
-def said(reply: object, asked: object) -> Any:
+def verify_and_unwrap_reply(reply: object, request_document: object) -> Any:
     """Return the message of a reply after checking its signature and addresses. Raises Refusal if they are wrong.
 
     The reply must be addressed to the sender of the question. If the question went to one node, that node must have
     signed the reply.
     """
-    answer = Envelope.from_document(reply)
-    question = Envelope.from_document(asked)
-    answer.verify()
-    if answer.to != question.sender or (
-        not question.broadcast and answer.sender.public_key != question.to.public_key
+    response = Envelope.from_document(reply)
+    request = Envelope.from_document(request_document)
+    response.verify()
+    if response.to != request.sender or (
+        not request.broadcast and response.sender.public_key != request.to.public_key
     ):
         raise Refusal(
             "foreign_reply",
-            f"the reply is from {answer.sender} to {answer.to}, but the question went to {question.to}",
+            f"the reply is from {response.sender} to {response.to}, but the question went to {request.to}",
             status=502,
             hint="something between this machine and the node answers in its place",
         )
-    return answer.payload()
+    return response.payload()
 
 
-def destination(session: Session, text: str) -> Handle:
+def resolve_destination(session: Session, text: str) -> Handle:
     """Return the handle that `text` names. Raises Refusal."""
     if text.startswith(("http://", "https://")):
-        return _at(text)
+        return _fetch_node_handle(text)
     if not text.startswith(("{", "did:")) and "@" not in text:
         with suppress(ValueError):  # an id comes first: a site can give itself any name
             return Handle.from_peer_id(text)
-        named = session.get("/peers/", name=text)["items"]
-        if len(named) > 1:
-            detail = f"several known sites are called {text}: {', '.join(str(site['did']) for site in named)}"
+        sites = session.get("/peers/", name=text)["items"]
+        if len(sites) > 1:
+            detail = f"several known sites are called {text}: {', '.join(str(site['did']) for site in sites)}"
             raise Refusal("ambiguous_name", detail, status=409, hint="give the DID")
-        if named:
-            return Handle.from_did(str(named[0]["did"]))
+        if sites:
+            return Handle.from_did(str(sites[0]["did"]))
     if text.startswith("{"):
         return Handle.parse(json.loads(text))
     if text.startswith("did:"):
@@ -154,24 +154,24 @@ def destination(session: Session, text: str) -> Handle:
     return Handle.from_text(text) if "@" in text else Handle.from_peer_id(text)
 
 
-def _at(address: str) -> Handle:
+def _fetch_node_handle(address: str) -> Handle:
     """Return the handle of the node at `address`, which its site tells. Raises Refusal."""
     import httpx  # slow to load, and few calls name an address
 
     site = validate_site_url(address, allow_http=True)
     try:
-        answer = httpx.get(f"{site}/api/v1/actor/handle", timeout=5.0, trust_env=False)
-        return Handle.parse(answer.json())
-    except (httpx.HTTPError, ValueError) as fault:
+        response = httpx.get(f"{site}/api/v1/actor/handle", timeout=5.0, trust_env=False)
+        return Handle.parse(response.json())
+    except (httpx.HTTPError, ValueError) as error:
         raise Refusal(
             "unreachable",
-            f"{site} does not tell the handle of its node: {fault}",
+            f"{site} does not tell the handle of its node: {error}",
             hint="check the address",
             status=502,
         ) from None
 
 
-def _reply_path(nonce: int, reply: bool, topic: str) -> str:
+def _build_reply_path(nonce: int, reply: bool, topic: str) -> str:
     if topic:
         return f"/public/user/{nonce}"
     return f"/private/user/{nonce}" if reply else ""

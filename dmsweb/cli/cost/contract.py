@@ -23,70 +23,70 @@ from deployments.billing.cost.rules.terms import (
     TimeUnit,
 )
 from dmsweb.cli.common import answers
+from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
 from dmsweb.cli.common.options import Command, Seconds
-from dmsweb.cli.common.output import Output, moment
-from dmsweb.cli.common.reading import TEXT_FILE, read_text
-from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.common.simple import Cells, lists
+from dmsweb.cli.common.output import Output, format_timestamp
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.cli.common.text_files import TEXT_FILE, read_text
 from node.pages.rules.formats import format_time_span
 
 FILE_MAX_BYTES: Final = 1 << 20
 
-contract = verbs("contract", help="Propose, accept, list or end contracts with other sites.")
-named = click.argument("key", metavar="ID")
+contract = create_command_group("contract", help="Propose, accept, list or end contracts with other sites.")
+contract_argument = click.argument("key", metavar="ID")
 
 
 def _fee_option(name: str, text: str) -> Callable[[Command], Command]:
-    def checked(_context: click.Context, _option: click.Parameter, amount: str) -> str:
+    def validate_fee(_context: click.Context, _option: click.Parameter, amount: str) -> str:
         if amount and not re.fullmatch(FEE_PATTERN, amount):
             raise click.BadParameter("write a number with a point and at most 8 decimals, such as 0.05")
         return amount
 
-    return click.option(name, default="", metavar="AMOUNT", callback=checked, help=text)
+    return click.option(name, default="", metavar="AMOUNT", callback=validate_fee, help=text)
 
 
-def _state(one: answers.ContractInfo) -> str:
-    state = one["current_state"]
+def _describe_state(info: answers.ContractInfo) -> str:
+    state = info["current_state"]
     if state == "PROPOSED":
-        return f"{state}, waits for {'you' if one['awaits_us'] else one['site']}"
+        return f"{state}, waits for {'you' if info['awaits_us'] else info['site']}"
     return (
         f"{state}, under notice"
-        if "termination_started" in one and state in ("ACCEPTED", "ACTIVE")
+        if "termination_started" in info and state in ("ACCEPTED", "ACTIVE")
         else state
     )
 
 
-def _show(session: Session, one: answers.ContractInfo) -> None:
-    def people(out: Output) -> None:
-        option, time = one["termination_option"], one["duration"]
+def _print_contract(session: Session, info: answers.ContractInfo) -> None:
+    def render(out: Output) -> None:
+        option, time = info["termination_option"], info["duration"]
         facts = {
-            "contract": one["contract_did"],
-            "state": _state(one),
-            "provider": "this site" if one["role"] == "provider" else one["site"],
-            "requestor": "this site" if one["role"] == "requestor" else one["site"],
-            "price": one["price"],
-            "at most": one["resources"],
-            "time": f"{moment(time['start_date'])} to {moment(one['ends_at'])}",
+            "contract": info["contract_did"],
+            "state": _describe_state(info),
+            "provider": "this site" if info["role"] == "provider" else info["site"],
+            "requestor": "this site" if info["role"] == "requestor" else info["site"],
+            "price": info["price"],
+            "at most": info["resources"],
+            "time": f"{format_timestamp(time['start_date'])} to {format_timestamp(info['ends_at'])}",
             "notice": format_time_span(option["notice_period"] / NS)
             if option["allowed"]
             else "nobody can end it early",
-            "terms": one["contract_terms"],
-            "not sent": one["trouble"],
+            "terms": info["contract_terms"],
+            "not sent": info["trouble"],
         }
         for name, text in facts.items():
             if text:
                 # The other site has written the terms, so no line of them may pass for another fact.
-                out.line(f"{name + ':':11}" + f"\n{'':11}".join(text.splitlines()))
+                out.print_line(f"{name + ':':11}" + f"\n{'':11}".join(text.splitlines()))
 
-    session.show(one, people)
+    session.show(info, render)
 
 
-@verb("new", help="Sign a contract and propose it to another site.", group=contract)
+@cli_command("new", help="Sign a contract and propose it to another site.", group=contract)
 @click.option("--provider", metavar="SITE", help="That site runs the work, and this one pays.")
 @click.option("--requestor", metavar="SITE", help="This site runs the work, and that one pays.")
 @click.option(
     "--model",
-    type=click.Choice([one.value for one in Model]),
+    type=click.Choice([model.value for model in Model]),
     metavar="MODEL",
     help=f"One of {', '.join(Model)}.",
 )
@@ -121,15 +121,15 @@ def _show(session: Session, one: answers.ContractInfo) -> None:
     type=TEXT_FILE,
     help="Take all terms from this JSON, in the original's form.",
 )
-def new(session: Session, file: str | None, **given: Any) -> None:
+def new(session: Session, file: str | None, **options: Any) -> None:
     if file is None:
         try:
-            request = _asked(given).to_request()
-        except ValueError as fault:
-            raise click.UsageError(str(fault)) from None
+            request = _build_proposal(options).to_request()
+        except ValueError as error:
+            raise click.UsageError(str(error)) from None
     elif any(
         click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE
-        for name in given
+        for name in options
     ):
         raise click.UsageError("--file has all terms, so it takes no other options")
     elif not isinstance(
@@ -137,56 +137,58 @@ def new(session: Session, file: str | None, **given: Any) -> None:
         dict,
     ):
         raise click.UsageError(f"{file} must hold a JSON object")
-    _show(session, session.call("/dms/tokenomics/contract/create", request))
+    _print_contract(session, session.call("/dms/tokenomics/contract/create", request))
 
 
-def _asked(given: Mapping[str, Any]) -> ContractDraft:
-    if bool(given["provider"]) == bool(given["requestor"]):
+def _build_proposal(options: Mapping[str, Any]) -> ContractDraft:
+    if bool(options["provider"]) == bool(options["requestor"]):
         raise click.UsageError("name the other site with either --provider or --requestor")
-    needed = ("model", "currency", "end", *(() if given["model"] == Model.RESOURCES else ("fee",)))
-    if missing := [f"--{name}" for name in needed if not given[name]]:
+    needed = ("model", "currency", "end", *(() if options["model"] == Model.RESOURCES else ("fee",)))
+    if missing := [f"--{name}" for name in needed if not options[name]]:
         raise click.UsageError(f"a contract needs {' and '.join(missing)}")
-    now, fees = datetime.now(UTC), (given[f"{name}_fee"] for name in ("core", "memory", "disk", "gpu"))
+    now, fees = datetime.now(UTC), (options[f"{name}_fee"] for name in ("core", "memory", "disk", "gpu"))
     return ContractDraft(
-        site=given["provider"] or given["requestor"],
-        provides=bool(given["requestor"]),
-        model=Model(given["model"]),
+        site=options["provider"] or options["requestor"],
+        provides=bool(options["requestor"]),
+        model=Model(options["model"]),
         resource_fees=dict(zip(RESOURCE_FEES, fees, strict=True)),
-        unit=given["per"] or "",
-        period=given["period"] or "",
-        start=given["start"] and parse_time_or_span("--start", given["start"], now, ahead=True),
-        end=parse_time_or_span("--end", given["end"], now, ahead=True),
-        notice_s=None if given["no_notice"] else given["notice"],
-        text=given["terms"],
-        **{name: given[name] for name in ("currency", "fee", "periods", "cores", "memory", "disk", "gpus")},
+        unit=options["per"] or "",
+        period=options["period"] or "",
+        start=options["start"] and parse_time_or_span("--start", options["start"], now, ahead=True),
+        end=parse_time_or_span("--end", options["end"], now, ahead=True),
+        notice_s=None if options["no_notice"] else options["notice"],
+        text=options["terms"],
+        **{name: options[name] for name in ("currency", "fee", "periods", "cores", "memory", "disk", "gpus")},
     )
 
 
-@verb("list", help="List the contracts, the newest first.", group=contract)
-@lists("/dms/tokenomics/contract/list", "contracts", empty="no contracts", paged=True)
-def listing(one: answers.ContractInfo) -> Cells:
+@cli_command("list", help="List the contracts, the newest first.", group=contract)
+@call_and_print_table("/dms/tokenomics/contract/list", "contracts", empty="no contracts", paged=True)
+def listing(info: answers.ContractInfo) -> Cells:
     return {
-        "id": shorten_contract_did(one["contract_did"]),
-        "work": f"{'for' if one['role'] == 'provider' else 'on'} {one['site']}",
-        "state": _state(one),
-        "ends": moment(one["ends_at"]),
-        "price": one["price"],
+        "id": shorten_contract_did(info["contract_did"]),
+        "work": f"{'for' if info['role'] == 'provider' else 'on'} {info['site']}",
+        "state": _describe_state(info),
+        "ends": format_timestamp(info["ends_at"]),
+        "price": info["price"],
     }
 
 
-@verb("show", help="Show a contract, with the DID by which an ensemble names it.", group=contract)
-@named
+@cli_command("show", help="Show a contract, with the DID by which an ensemble names it.", group=contract)
+@contract_argument
 def show(session: Session, key: str) -> None:
-    _show(session, session.call("/dms/tokenomics/contract/state", {"contract_did": key}))
+    _print_contract(session, session.call("/dms/tokenomics/contract/state", {"contract_did": key}))
 
 
-@verb("accept", help="Sign a contract that another site has proposed.", group=contract)
-@named
+@cli_command("accept", help="Sign a contract that another site has proposed.", group=contract)
+@contract_argument
 def accept(session: Session, key: str) -> None:
-    _show(session, session.call("/dms/tokenomics/contract/approve_local", {"contract_did": key}))
+    _print_contract(session, session.call("/dms/tokenomics/contract/approve_local", {"contract_did": key}))
 
 
-@verb("terminate", help="Give notice of a contract, or withdraw or decline a proposal.", group=contract)
-@named
+@cli_command(
+    "terminate", help="Give notice of a contract, or withdraw or decline a proposal.", group=contract
+)
+@contract_argument
 def terminate(session: Session, key: str) -> None:
-    _show(session, session.call("/dms/tokenomics/contract/terminate", {"contract_did": key}))
+    _print_contract(session, session.call("/dms/tokenomics/contract/terminate", {"contract_did": key}))

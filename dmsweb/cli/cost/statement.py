@@ -26,32 +26,32 @@ from deployments.billing.cost.rules.lines import (
 from deployments.billing.cost.rules.signed_documents import Deed
 from deployments.billing.cost.rules.statement import SignedStatement
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.output import Output, moment, table
-from dmsweb.cli.common.reading import TEXT_FILE, read_text
-from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.common.simple import Cells, lists, says
+from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
+from dmsweb.cli.common.output import Output, build_table, format_timestamp
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.cli.common.text_files import TEXT_FILE, read_text
 from node.pages.rules.spreadsheets import format_csv
 from node.pages.rules.states import STATES
 
 FILE_MAX_BYTES: Final = 8 << 20
 
-statement = verbs(
+statement = create_command_group(
     "statement", help="Show what this site and others owe each other; sign, pay and verify statements."
 )
 site_option = click.option("--site", default="", metavar="NAME", help="Only those with this other site.")
 csv_option = click.option("--csv", "as_csv", is_flag=True, help="Print the lines for a spreadsheet.")
 
 
-def _figures(figures: answers.Figures | answers.CostLine) -> str:
+def _format_figures(figures: answers.Figures | answers.CostLine) -> str:
     time = format_billed_time(figures["Seconds"]) if figures["Seconds"] else ""
     return ", ".join(filter(None, (format_money_amounts(figures["Amounts"]), time))) or "-"
 
 
-def _state(name: str) -> str:
+def _format_state(name: str) -> str:
     return STATES[name].word.lower()
 
 
-@verb(
+@cli_command(
     "month",
     help="Show the hours and the money of a month, such as 2026-03, by default of this one. "
     "Who is no operator sees their own spending and that of their teams.",
@@ -61,111 +61,118 @@ def _state(name: str) -> str:
 @site_option
 @click.option(
     "--by",
-    type=click.Choice([one.value for one in LinesBy]),
+    type=click.Choice([grouping.value for grouping in LinesBy]),
     default=LinesBy.PERSON.value,
     show_default=True,
     help="Show a line for each of these.",
 )
 @csv_option
 def month_(session: Session, month: str, site: str, by: str, as_csv: bool) -> None:
-    answer = session.whole("/dms/node/cost/list", "Lines", at_once=10_000, Month=month, Site=site, By=by)
+    response = session.whole("/dms/node/cost/list", "Lines", at_once=10_000, Month=month, Site=site, By=by)
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         if as_csv:
             click.echo(
-                format_csv(iter_month_csv_rows(answer["Month"], LinesBy(by), answer["Lines"])), nl=False
+                format_csv(iter_month_csv_rows(response["Month"], LinesBy(by), response["Lines"])), nl=False
             )
             return
-        if not answer["Sites"]:
-            out.line(f"no costs with other sites in {answer['Month']}")
+        if not response["Sites"]:
+            out.print_line(f"no costs with other sites in {response['Month']}")
             return
         sites = [
             [
-                one["Name"],
-                _figures(one["Given"]),
-                _figures(one["Taken"]),
-                describe_balance(one["Balance"]) or "even",
+                site_totals["Name"],
+                _format_figures(site_totals["Given"]),
+                _format_figures(site_totals["Taken"]),
+                describe_balance(site_totals["Balance"]) or "even",
             ]
-            for one in answer["Sites"]
+            for site_totals in response["Sites"]
         ]
-        out.table(table([answer["Month"], "given", "taken", "balance"], sites))
-        out.line()
+        out.print_table(build_table([response["Month"], "given", "taken", "balance"], sites))
+        out.print_line()
         lines = [
             [
-                one["Name"] or REST[LinesBy(by)],
-                f"{'given to' if one['Given'] else 'taken from'} {one['Site']}",
-                _figures(one),
+                line["Name"] or REST[LinesBy(by)],
+                f"{'given to' if line['Given'] else 'taken from'} {line['Site']}",
+                _format_figures(line),
             ]
-            for one in answer["Lines"]
+            for line in response["Lines"]
         ]
-        out.table(table([by, "where", "by this site's meter"], lines))
+        out.print_table(build_table([by, "where", "by this site's meter"], lines))
 
-    session.show(answer, people)
+    session.show(response, render)
 
 
-@verb("list", help="List the statements with other sites, the newest first.", group=statement)
+@cli_command("list", help="List the statements with other sites, the newest first.", group=statement)
 @site_option
-@lists("/dms/node/cost/statement/list", "Statements", empty="no statements", paged=True, Site="site")
-def listing(one: answers.StatementInfo) -> Cells:
+@call_and_print_table(
+    "/dms/node/cost/statement/list", "Statements", empty="no statements", paged=True, Site="site"
+)
+def listing(info: answers.StatementInfo) -> Cells:
     return {
-        "id": one["ID"][:8],
-        "who": f"{one['Site']} pays" if one["Given"] else f"you pay {one['Site']}",
-        "from": moment(one["Start"]),
-        "until": moment(one["End"]),
-        "due": _figures(one["Due"]),
-        "state": _state(one["State"]) + (f"; {one['Differences']} differing" if one["Differences"] else ""),
+        "id": info["ID"][:8],
+        "who": f"{info['Site']} pays" if info["Given"] else f"you pay {info['Site']}",
+        "from": format_timestamp(info["Start"]),
+        "until": format_timestamp(info["End"]),
+        "due": _format_figures(info["Due"]),
+        "state": _format_state(info["State"])
+        + (f"; {info['Differences']} differing" if info["Differences"] else ""),
     }
 
 
-@verb("show", help="Show a statement with its lines.", group=statement)
+@cli_command("show", help="Show a statement with its lines.", group=statement)
 @click.argument("key", metavar="ID")
 @click.option("--signed", is_flag=True, help="Print the signed file, which `verify` checks.")
 @csv_option
 def show(session: Session, key: str, signed: bool, as_csv: bool) -> None:
-    answer = session.call("/dms/node/cost/statement/info", {"ID": key})
-    paper = SignedStatement.model_validate(answer["Document"]) if "Document" in answer else None
-    if paper is None or not paper.is_fully_signed:
-        waits = f"the statement is not signed by both sites yet: {answer['Trouble'] or 'they compare their meters'}"
+    response = session.call("/dms/node/cost/statement/info", {"ID": key})
+    signed_statement = (
+        SignedStatement.model_validate(response["Document"]) if "Document" in response else None
+    )
+    if signed_statement is None or not signed_statement.is_fully_signed:
+        waits = f"the statement is not signed by both sites yet: {response['Trouble'] or 'they compare their meters'}"
         if signed or as_csv:
             raise Refusal("statement_unsigned", waits, status=409, hint="try again in a minute")
-        session.show(answer, waits)
+        session.show(response, waits)
     elif signed:
-        click.echo(json.dumps(paper.wire(), indent=1))
+        click.echo(json.dumps(signed_statement.wire(), indent=1))
     elif as_csv:
-        click.echo(format_csv(iter_statement_csv_rows(paper.statement)), nl=False)
+        click.echo(format_csv(iter_statement_csv_rows(signed_statement.statement)), nl=False)
     else:
-        session.show(answer, lambda out: _tell(out, paper))
+        session.show(response, lambda out: _print_statement(out, signed_statement))
 
 
-def _tell(out: Output, paper: SignedStatement) -> None:
-    body = paper.statement
-    out.line(f"statement {paper.id}, {body.start:%Y-%m-%d %H:%M:%S} to {body.end:%Y-%m-%d %H:%M:%S} UTC")
-    # A site chooses its name freely, so only the DID tells who has signed.
-    out.line(f"provider:  {body.provider} {body.provider_name!r}")
-    out.line(f"requestor: {body.requestor} {body.requestor_name!r}")
-    out.line(
-        f"due: {format_money_amounts(one.wire() for one in body.totals or ()) or 'nothing'}; {_state(paper.standing)}"
+def _print_statement(out: Output, signed_statement: SignedStatement) -> None:
+    body = signed_statement.statement
+    out.print_line(
+        f"statement {signed_statement.id}, {body.start:%Y-%m-%d %H:%M:%S} to {body.end:%Y-%m-%d %H:%M:%S} UTC"
     )
-    if paid := paper.find_act(Deed.PAY):
-        out.line(f"reference, which nobody has checked: {paid.reference!r}")
+    # A site chooses its name freely, so only the DID tells who has signed.
+    out.print_line(f"provider:  {body.provider} {body.provider_name!r}")
+    out.print_line(f"requestor: {body.requestor} {body.requestor_name!r}")
+    out.print_line(
+        f"due: {format_money_amounts(total.wire() for total in body.totals or ()) or 'nothing'}; {_format_state(signed_statement.standing)}"
+    )
+    if paid := signed_statement.find_act(Deed.PAY):
+        out.print_line(f"reference, which nobody has checked: {paid.reference!r}")
     rows = [
         [
-            format_line_title(one),
-            format_line_details(one),
-            format_meter_reading(one, one.settled),
-            f"provider: {format_meter_reading(one, one.provider, exact=True)}; "
-            f"requestor: {format_meter_reading(one, one.requestor, exact=True)}"
-            if one.differs
+            format_line_title(line),
+            format_line_details(line),
+            format_meter_reading(line, line.settled),
+            f"provider: {format_meter_reading(line, line.provider, exact=True)}; "
+            f"requestor: {format_meter_reading(line, line.requestor, exact=True)}"
+            if line.differs
             else "",
         ]
-        for one in body.lines
+        for line in body.lines
     ]
     if rows:
-        out.line()
-        out.table(table(["for", "", "due", "difference" * any(row[3] for row in rows)], rows))
+        out.print_line()
+        out.print_table(build_table(["for", "", "due", "difference" * any(row[3] for row in rows)], rows))
 
 
-@verb(
+@cli_command(
     "verify",
     help="Check the signatures and the sums in the file of a statement; needs no site.",
     group=statement,
@@ -174,62 +181,72 @@ def _tell(out: Output, paper: SignedStatement) -> None:
 def verify(session: Session, file: str) -> None:
     """Check a file that `show --signed` or the page has given."""
     try:
-        paper = SignedStatement.model_validate(
+        signed_statement = SignedStatement.model_validate(
             gojson.loads(read_text(file).encode(), max_bytes=FILE_MAX_BYTES)
         )
-    except (ValidationError, gojson.InvalidJsonError) as fault:
-        why = fault.detail if isinstance(fault, gojson.InvalidJsonError) else _first(fault)
+    except (ValidationError, gojson.InvalidJsonError) as error:
+        reason = error.detail if isinstance(error, gojson.InvalidJsonError) else _describe_first_error(error)
         hint = f"{DMS} statement show ID --signed prints one"
-        raise Refusal("invalid_statement", f"{file} is no statement: {why}", hint=hint) from None
-    paper.verify()
-    if not paper.is_fully_signed:
-        raise Refusal("statement_unsigned", f"only {min(paper.signers)} has signed the statement")
+        raise Refusal("invalid_statement", f"{file} is no statement: {reason}", hint=hint) from None
+    signed_statement.verify()
+    if not signed_statement.is_fully_signed:
+        raise Refusal("statement_unsigned", f"only {min(signed_statement.signers)} has signed the statement")
 
-    def people(out: Output) -> None:
-        out.line("both sites have signed this, and its totals follow from its lines")
-        _tell(out, paper)
+    def render(out: Output) -> None:
+        out.print_line("both sites have signed this, and its totals follow from its lines")
+        _print_statement(out, signed_statement)
 
-    session.show({"Valid": True, "ID": paper.id, "State": paper.standing, "Document": paper.wire()}, people)
+    session.show(
+        {
+            "Valid": True,
+            "ID": signed_statement.id,
+            "State": signed_statement.standing,
+            "Document": signed_statement.wire(),
+        },
+        render,
+    )
 
 
-def _first(fault: ValidationError) -> str:
-    first = fault.errors()[0]
+def _describe_first_error(error: ValidationError) -> str:
+    first = error.errors()[0]
     return f"{'.'.join(map(str, first['loc'])) or 'the file'}: {first['msg']}"[:300]
 
 
-@verb("close", help="Draw up the statement for a site now, and not at the end of the month.", group=statement)
+@cli_command(
+    "close", help="Draw up the statement for a site now, and not at the end of the month.", group=statement
+)
 @click.argument("site")
-@says("/dms/node/cost/statement/close", Site="site")
+@call_and_print("/dms/node/cost/statement/close", Site="site")
 def close(answer: answers.StatementInfo) -> str:
     return f"statement {answer['ID'][:8]} is being signed; {DMS} statement show {answer['ID'][:8]} shows it"
 
 
-@verb(
+@cli_command(
     "paid",
     help="Mark a statement as paid. The reference is kept as text, and nobody checks it.",
     group=statement,
 )
 @click.argument("key", metavar="ID")
 @click.argument("reference")
-@says("/dms/node/cost/statement/paid", ID="key", Reference="reference")
+@call_and_print("/dms/node/cost/statement/paid", ID="key", Reference="reference")
 def paid(answer: answers.StatementInfo) -> str:
     state = "is paid" if answer["State"] == "paid" else f"is marked as paid; {answer['Site']} confirms that"
     return f"statement {answer['ID'][:8]} {state}"
 
 
-@verb("confirm", help="Confirm that a statement is paid, as the other site says.", group=statement)
+@cli_command("confirm", help="Confirm that a statement is paid, as the other site says.", group=statement)
 @click.argument("key", metavar="ID")
-@says("/dms/node/cost/statement/confirm", ID="key")
+@call_and_print("/dms/node/cost/statement/confirm", ID="key")
 def confirm(answer: answers.StatementInfo) -> str:
     return f"statement {answer['ID'][:8]} is paid"
 
 
-@verb(
+@cli_command(
     "names", help="Choose whether a site is told the names of the people whose work it runs.", group=statement
 )
 @click.argument("site")
 @click.argument("choice", type=click.Choice(["tell", "keep"]))
 def names(session: Session, site: str, choice: str) -> None:
-    answer = session.call("/dms/node/cost/names", {"Site": site, "Tell": choice == "tell"})
-    told = "is told" if choice == "tell" else "is not told"
-    session.show(answer, f"{site} {told} whose work starts there from now on")
+    response = session.call("/dms/node/cost/names", {"Site": site, "Tell": choice == "tell"})
+    phrase = "is told" if choice == "tell" else "is not told"
+    session.show(response, f"{site} {phrase} whose work starts there from now on")

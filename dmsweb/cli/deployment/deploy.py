@@ -9,22 +9,22 @@ from click.core import ParameterSource
 
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.parse import has_schedule
-from dmsweb.cli.accounts.consent import machines, own_machines_option
-from dmsweb.cli.accounts.price import agreed, call_agreed, consent
-from dmsweb.cli.array.following import Follower, array_submit, tell_submitted
-from dmsweb.cli.array.options import Asked, after_options, array_options
+from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
+from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation, confirm_price
+from dmsweb.cli.array.follower import ArrayFollower, print_submitted_array, submit_array_request
+from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import called
-from dmsweb.cli.deployment.reading import tell_volumes
-from dmsweb.cli.deployment.show import tell_placement, tell_public
-from dmsweb.cli.deployment.source import Source, source_options, text_of
-from dmsweb.cli.deployment.waiting import tell_end
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.ensemble_file import print_volume_status
+from dmsweb.cli.deployment.project import fetch_display_name
+from dmsweb.cli.deployment.show import print_inherited_publications, print_placement_warnings
+from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text, source_options
+from dmsweb.cli.deployment.waiting import wait_and_report_outcome
 from dmsweb.cli.files.uploads import Uploads
-from dmsweb.cli.run.schedule import schedule_set, timing_options
+from dmsweb.cli.run.schedule import submit_schedule, timing_options
 
 
-@verb("deploy", help="Deploy an ensemble or a compose file. The site chooses the nodes that run it.")
+@cli_command("deploy", help="Deploy an ensemble or a compose file. The site chooses the nodes that run it.")
 @source_options
 @click.option(
     "--name",
@@ -70,7 +70,7 @@ from dmsweb.cli.run.schedule import schedule_set, timing_options
 @array_options
 @timing_options
 @own_machines_option
-@agreed
+@accept_price_option
 def deploy(
     session: Session,
     files: tuple[str, ...],
@@ -87,7 +87,7 @@ def deploy(
     wait: bool,
     timeout: float,
     after: dict[str, object],
-    array: Asked | None,
+    array: ArrayOptions | None,
     times: dict[str, str],
     own_machines: bool,
     yes: bool,
@@ -98,12 +98,14 @@ def deploy(
     if times and array is not None:
         raise click.UsageError("an array cannot have a schedule")
     uploads = Uploads(site=session)
-    text, warnings = text_of(session, Source(files, profiles, env_files), uploads, strict=strict)
+    text, warnings = load_ensemble_text(
+        session, SourceOptions(files, profiles, env_files), uploads, strict=strict
+    )
     if after and (times or has_schedule(text)):
         raise click.UsageError("a schedule excludes --after")
-    yes = consent(session, text, yes=yes, own=own_machines)
+    yes = confirm_price(session, text, yes=yes, own=own_machines)
     uploads.upload(session)
-    payload: dict[str, object] = {"Ensemble": text, **machines(own=own_machines), **after}
+    payload: dict[str, object] = {"Ensemble": text, **build_machines_field(own=own_machines), **after}
     if name:
         payload["Name"] = name
     if deadline is not None:
@@ -119,20 +121,26 @@ def deploy(
     if replace:
         payload["Replace"] = True
     if array is not None:
-        made = array_submit(session, payload, array, yes=yes)
+        submitted_array = submit_array_request(session, payload, array, yes=yes)
         if wait or array.into:
             # An array may take days, so only a timeout that somebody has named counts.
-            named = click.get_current_context().get_parameter_source("timeout") is ParameterSource.COMMANDLINE
-            session.exit(Follower(session, made["ID"], array.into).to_the_end(timeout if named else None))
-        tell_submitted(session, made)
+            has_timeout = (
+                click.get_current_context().get_parameter_source("timeout") is ParameterSource.COMMANDLINE
+            )
+            session.exit(
+                ArrayFollower(session, submitted_array["ID"], array.into).wait_until_finished(
+                    timeout if has_timeout else None
+                )
+            )
+        print_submitted_array(session, submitted_array)
         return
     if times or has_schedule(text):
-        schedule_set(session, payload | times, yes=yes)
+        submit_schedule(session, payload | times, yes=yes)
         return
-    submit(session, payload, warnings, yes=yes, timeout=timeout if wait else None)
+    submit_and_report(session, payload, warnings, yes=yes, timeout=timeout if wait else None)
 
 
-def submit(
+def submit_and_report(
     session: Session,
     payload: dict[str, object],
     warnings: Sequence[Mapping[str, object]],
@@ -141,18 +149,26 @@ def submit(
     timeout: float | None,
 ) -> None:
     """Create a deployment whose files are uploaded, and say how it goes on. With a `timeout`, wait for it."""
-    accepted = call_agreed(session, "/dms/node/deployment/new", payload, yes=yes)
+    accepted = call_with_price_confirmation(session, "/dms/node/deployment/new", payload, yes=yes)
     deployment_id, volumes = accepted["EnsembleID"], accepted.get("Volumes", [])
     for old in accepted.get("Replaced", ()):
         session.output.log(f"{old[:8]} ends once the new deployment is prepared, and not if that fails")
-    tell_volumes(session, volumes)
-    told = {"volumes": volumes, "public": tell_public(session, accepted)}
+    print_volume_status(session, volumes)
+    extra_fields = {"volumes": volumes, "public": print_inherited_publications(session, accepted)}
     if timeout is None:
-        warnings = [*warnings, *tell_placement(session, accepted.get("Warnings", []))]
-        answer = {"id": deployment_id, "status": "Preparing", "reason": "", "warnings": warnings} | told
+        warnings = [*warnings, *print_placement_warnings(session, accepted.get("Warnings", []))]
+        document = {
+            "id": deployment_id,
+            "status": "Preparing",
+            "reason": "",
+            "warnings": warnings,
+        } | extra_fields
         progress = f"is submitted; {DMS} show {deployment_id[:8]} shows its progress and its address"
         session.show(
-            answer, lambda out: out.line(f"{deployment_id}\n{called(session, deployment_id)} {progress}")
+            document,
+            lambda out: out.print_line(
+                f"{deployment_id}\n{fetch_display_name(session, deployment_id)} {progress}"
+            ),
         )
         return
-    tell_end(session, deployment_id, timeout, {"warnings": warnings} | told)
+    wait_and_report_outcome(session, deployment_id, timeout, {"warnings": warnings} | extra_fields)

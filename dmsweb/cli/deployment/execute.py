@@ -12,25 +12,31 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.command_line import MARK, Split, WithCommand, invoke, split_of
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import deployment_argument, meant_with_services
-from dmsweb.cli.deployment.services import copies_of
+from dmsweb.cli.common.command_line import (
+    END_OF_OPTIONS,
+    PassthroughCommand,
+    SplitArguments,
+    get_split_arguments,
+    invoke_command,
+)
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_and_services
+from dmsweb.cli.deployment.services import resolve_replica_names
 
 EXEC: Final = "/dms/node/allocation/exec"
-EXIT_OURS = 125
+EXIT_DMS_ERROR = 125
 
 
-class ExecCommand(WithCommand):
+class ExecCommand(PassthroughCommand):
     """The verb `exec`. Only the site knows whether its second word is an allocation or begins the command."""
 
-    def split(self, ctx: click.Context, args: Sequence[str], names: int | None = None) -> Split:
+    def split(self, ctx: click.Context, args: Sequence[str], names: int | None = None) -> SplitArguments:
         """Take two names if `--` follows them, and otherwise one."""
         both = super().split(ctx, args, names=2)
         return both if names == 2 or (both.marked and not both.unknown) else super().split(ctx, args)
 
 
-@verb(
+@cli_command(
     "exec",
     help=f"Run a command inside a running allocation: {DMS} exec web ls /. Without a command, start a shell. A second "
     "word that names an allocation means that one; -- before the command settles it.",
@@ -79,84 +85,95 @@ def execute(
 ) -> None:
     """Invoke /dms/node/allocation/exec and run the session. Exit with 125 if dms fails, not the command."""
     ctx = click.get_current_context()
-    typed = split_of(ctx)
+    arguments = get_split_arguments(ctx)
     use_tty = (bool(tty) or (sys.stdin.isatty() and sys.stdout.isatty())) and not no_tty and not session.json
-    payload = {"Command": _command(typed.command, variables, workdir)} | terminal_members(use_tty)
+    payload = {"Command": _wrap_command(arguments.command, variables, workdir)} | build_terminal_fields(
+        use_tty
+    )
     if user:
         payload["User"] = user
     try:
-        from dmsweb.cli.deployment.terminal import carry
+        from dmsweb.cli.deployment.terminal import run_exec_session
 
-        deployment, names = meant_with_services(session, (deployment, allocation))
-        if typed.command and not (typed.marked or names) and _names_allocation(session, deployment, typed):
-            _again_with_allocation(ctx, typed)
-        payload |= {"EnsembleID": deployment, "AllocationName": _one_of(session, deployment, names)}
-        code = carry(session, session.call(EXEC, payload)["Path"], use_tty)
+        deployment, names = resolve_deployment_and_services(session, (deployment, allocation))
+        if (
+            arguments.command
+            and not (arguments.marked or names)
+            and _is_next_word_allocation(session, deployment, arguments)
+        ):
+            _reinvoke_with_allocation(ctx, arguments)
+        payload |= {
+            "EnsembleID": deployment,
+            "AllocationName": _resolve_single_allocation(session, deployment, names),
+        }
+        code = run_exec_session(session, session.call(EXEC, payload)["Path"], use_tty)
     except Refusal as refusal:
         document = refusal.to_problem()
         if session.json:
-            session.output.json_line(document)
-        session.output.problem(document)
-        code = EXIT_OURS
+            session.output.print_json_line(document)
+        session.output.print_problem(document)
+        code = EXIT_DMS_ERROR
     session.exit(code)
 
 
-def _command(words: list[str], variables: Sequence[str], workdir: str) -> list[str]:
+def _wrap_command(argv: list[str], variables: Sequence[str], workdir: str) -> list[str]:
     """Return a command with its variables and folder. The image's own programs set them, so every site runs it."""
-    given = [
-        one if "=" in one else f"{one}={os.environ[one]}"
-        for one in variables
-        if "=" in one or one in os.environ
+    assignments = [
+        variable if "=" in variable else f"{variable}={os.environ[variable]}"
+        for variable in variables
+        if "=" in variable or variable in os.environ
     ]
-    if given:
-        words = ["env", *given, *(words or ["sh"])]
-    return ["sh", "-c", 'cd -- "$0" && exec "$@"', workdir, *(words or ["sh"])] if workdir else words
+    if assignments:
+        argv = ["env", *assignments, *(argv or ["sh"])]
+    return ["sh", "-c", 'cd -- "$0" && exec "$@"', workdir, *(argv or ["sh"])] if workdir else argv
 
 
-def _names_allocation(session: Session, deployment: str, typed: Split) -> bool:
+def _is_next_word_allocation(session: Session, deployment: str, arguments: SplitArguments) -> bool:
     """Return whether the word after the deployment names one of its allocations, or a service with copies."""
     try:
         document = session.deployment(deployment)
     except Refusal as refusal:
         if refusal.status != 403:
             raise
-        return len(typed.command) == 1  # a token may allow the behavior, and no list
+        return len(arguments.command) == 1  # a token may allow the behavior, and no list
     specs, placed = document["ensemble"]["V1"]["allocations"], document["manifest"].get("allocations", {})
     names = {*specs, *placed, *(spec.get("copy_of") for spec in specs.values())}
-    names |= {name for key, one in placed.items() for name in (key.partition(".")[2], one["id"])}
-    return typed.command[0].partition("~")[0] in names
+    names |= {
+        name for key, allocation in placed.items() for name in (key.partition(".")[2], allocation["id"])
+    }
+    return arguments.command[0].partition("~")[0] in names
 
 
-def _again_with_allocation(ctx: click.Context, typed: Split) -> None:
+def _reinvoke_with_allocation(ctx: click.Context, arguments: SplitArguments) -> None:
     """Run the verb with the first word of the command as the allocation. More options may follow that word."""
     assert isinstance(ctx.command, ExecCommand)
-    again = ctx.command.split(ctx, [*typed.names, *typed.options, *typed.command], names=2)
+    again = ctx.command.split(ctx, [*arguments.names, *arguments.options, *arguments.command], names=2)
     ctx.command.make_context(ctx.info_name, again.options, parent=ctx.parent)  # refuses wrong options
     for option in ("--home", "--url", "--token"):
-        if again.values.get(option) != typed.values.get(option):
+        if again.values.get(option) != arguments.values.get(option):
             raise click.UsageError(f"write {option} before {again.names[-1]}, or end the options with --")
-    invoke("exec", [*again.names, *again.options, MARK, *again.command])
+    invoke_command("exec", [*again.names, *again.options, END_OF_OPTIONS, *again.command])
 
 
-def terminal_members(has_tty: bool) -> dict[str, Any]:
+def build_terminal_fields(has_tty: bool) -> dict[str, Any]:
     """Return the members of a request that describe this terminal."""
-    rows, columns = window()
-    members: dict[str, object] = {"TTY": has_tty, "Rows": rows, "Columns": columns}
+    rows, columns = get_window_size()
+    fields: dict[str, object] = {"TTY": has_tty, "Rows": rows, "Columns": columns}
     if has_tty and os.environ.get("TERM", "") not in ("", "dumb", "unknown"):
-        members["Term"] = os.environ["TERM"]
-    return members
+        fields["Term"] = os.environ["TERM"]
+    return fields
 
 
-def _one_of(session: Session, deployment: str, names: tuple[str, ...]) -> str:
+def _resolve_single_allocation(session: Session, deployment: str, names: tuple[str, ...]) -> str:
     """Return the allocation that the names mean. Of a service with copies, that is the first one that runs."""
     if len(names) > 1:
         raise click.UsageError(
             f"name one service, and write -- before the command: {DMS} exec {names[0]} -- {names[1]}"
         )
-    return copies_of(session, deployment, names)[0] if names else ""
+    return resolve_replica_names(session, deployment, names)[0] if names else ""
 
 
-def window() -> tuple[int, int]:
+def get_window_size() -> tuple[int, int]:
     """Return the rows and columns of this terminal, or 24 x 80 without one."""
     for stream in (sys.stdout, sys.stdin, sys.stderr):
         try:

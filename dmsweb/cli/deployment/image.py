@@ -9,20 +9,22 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.output import Output, moment, table
-from dmsweb.cli.common.session import Session, about, verb, verbs
-from dmsweb.cli.common.simple import says
-from dmsweb.cli.deployment.waiting import rest
+from dmsweb.cli.common.behavior_commands import call_and_print
+from dmsweb.cli.common.output import Output, build_table, format_timestamp
+from dmsweb.cli.common.session import Session, build_node_request, cli_command, create_command_group
+from dmsweb.cli.deployment.waiting import sleep_before_next_poll
 
-image = verbs("image", help="List container images, pull one in advance, or delete one that nothing uses.")
+image = create_command_group(
+    "image", help="List container images, pull one in advance, or delete one that nothing uses."
+)
 
 
-def size(bytes_: int) -> str:
+def format_mebibytes(bytes_: int) -> str:
     """Return a size for people."""
     return f"{bytes_ / (1 << 20):,.1f} MiB"
 
 
-def _users(item: answers.ImageItem) -> str:
+def _format_image_users(item: answers.ImageItem) -> str:
     names = [name[:8] + name[64:] for name in item["Allocations"]] + item["Containers"]
     names += item.get("Later", ())
     if item["Others"]:
@@ -30,7 +32,7 @@ def _users(item: answers.ImageItem) -> str:
     return ", ".join(names) or "-"
 
 
-@verb(
+@cli_command(
     "list",
     help="List images, the largest first, with who brought them and what uses them.",
     group=image,
@@ -38,67 +40,75 @@ def _users(item: answers.ImageItem) -> str:
 @click.option("--node", default="", metavar="NAME", help="Only images on this node.")
 @click.option("--search", default="", metavar="TEXT", help="Only images with this text in their name.")
 def listing(session: Session, node: str, search: str) -> None:
-    answer = session.call("/dms/node/image/list", about(node, {"Search": search} if search else {}))
+    response = session.call(
+        "/dms/node/image/list", build_node_request(node, {"Search": search} if search else {})
+    )
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         rows = [
             [
                 item["Name"],
-                size(item["SizeBytes"]) if item["State"] == "here" else item["State"],
+                format_mebibytes(item["SizeBytes"]) if item["State"] == "here" else item["State"],
                 item["Node"],
                 (item["OwnerName"] or "unknown") if item["Brought"] or not item["ID"] else "by hand",
-                moment(item["UsedAt"]) if item["Brought"] else "-",
-                _users(item),
+                format_timestamp(item["UsedAt"]) if item["Brought"] else "-",
+                _format_image_users(item),
             ]
-            for item in answer["Images"]
+            for item in response["Images"]
         ]
         if not rows:
-            out.line(f"no images; the site pulls them for deployments, or in advance: {DMS} image pull NAME")
+            out.print_line(
+                f"no images; the site pulls them for deployments, or in advance: {DMS} image pull NAME"
+            )
             return
-        out.listing(table(["image", "size", "machine", "brought by", "last used", "used by"], rows))
-        out.line(f"those that the site brought hold {size(answer['CountedBytes'])}; shared layers count once")
+        out.print_listing(
+            build_table(["image", "size", "machine", "brought by", "last used", "used by"], rows)
+        )
+        out.print_line(
+            f"those that the site brought hold {format_mebibytes(response['CountedBytes'])}; shared layers count once"
+        )
 
-    session.show(answer, people)
+    session.show(response, render)
 
 
-@verb("pull", help="Pull an image on a node in advance, and wait until it is there.", group=image)
+@cli_command("pull", help="Pull an image on a node in advance, and wait until it is there.", group=image)
 @click.argument("name")
 @click.option("--node", default="", metavar="NAME", help="The node that needs it; default: the host node.")
 @click.option("--detach", is_flag=True, help="Do not wait.")
 def pull(session: Session, name: str, node: str, detach: bool) -> None:
     """Invoke /dms/node/image/pull, then read the progress with /dms/node/image/list."""
-    answer = session.call("/dms/node/image/pull", about(node, {"Name": name}))
-    text = f"{answer['Name']} is being pulled on {answer['Node']}; {DMS} image list shows the progress"
+    response = session.call("/dms/node/image/pull", build_node_request(node, {"Name": name}))
+    text = f"{response['Name']} is being pulled on {response['Node']}; {DMS} image list shows the progress"
     if not detach:
-        _wait(session, answer)
-        text = f"{answer['Name']} is on {answer['Node']}"
-    session.show(answer, text)
+        _wait_for_pull(session, response)
+        text = f"{response['Name']} is on {response['Node']}"
+    session.show(response, text)
 
 
-def _wait(session: Session, answer: answers.ImagePullResponse) -> None:
+def _wait_for_pull(session: Session, response: answers.ImagePullResponse) -> None:
     """Print the progress of a pull until it ends. Raise Refusal if it fails."""
-    told, began = "", time.monotonic()
+    last_progress, started_at = "", time.monotonic()
     while True:
-        asked = {"Node": answer["Node"], "Search": answer["Name"]}
-        rows = session.call("/dms/node/image/list", asked)["Images"]
-        row = next((item for item in rows if not item["ID"] and item["Name"] == answer["Name"]), None)
+        request = {"Node": response["Node"], "Search": response["Name"]}
+        rows = session.call("/dms/node/image/list", request)["Images"]
+        row = next((item for item in rows if not item["ID"] and item["Name"] == response["Name"]), None)
         if row is None:
             return
         if row["State"] == "failed":
             raise Refusal(
                 "pull_failed", row["Progress"], status=502, hint="correct the name, or try again later"
             )
-        if row["Progress"] not in ("", told):
-            told = row["Progress"]
-            session.output.log(told)
-        rest(began)
+        if row["Progress"] not in ("", last_progress):
+            last_progress = row["Progress"]
+            session.output.log(last_progress)
+        sleep_before_next_poll(started_at)
 
 
-@verb(
+@cli_command(
     "delete", help="Delete an image that the site has pulled; refused while something uses it.", group=image
 )
 @click.argument("name")
 @click.option("--node", default="", metavar="NAME", help="Node of the image, if several nodes have it.")
-@says("/dms/node/image/delete", Name="name", Node="node")
+@call_and_print("/dms/node/image/delete", Name="name", Node="node")
 def delete(answer: answers.ImageDeleteResponse) -> str:
     return f"{answer['Name']} on {answer['Node']} is deleted; its room will be free in a moment"

@@ -13,11 +13,11 @@ import click
 from capabilities.rules.times import parse_time_or_span
 from deployments.rules.outcomes import Outcome
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.listing import age
-from dmsweb.cli.common.output import Output, moment, table
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.overview import SIZES, cells_of
-from dmsweb.cli.deployment.show import bid_row, round_of, where
+from dmsweb.cli.common.listing import format_age
+from dmsweb.cli.common.output import Output, build_table, format_timestamp
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.overview import SIZE_COLUMNS, build_deployment_cells
+from dmsweb.cli.deployment.show import format_bid_fields, format_machine_name, format_round_suffix
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import get_state_label
 
@@ -25,7 +25,7 @@ from node.pages.rules.states import get_state_label
 EVENT_TEXT_WIDTH = 60
 
 
-def events(
+def print_events(
     session: Session,
     *,
     deployment: str,
@@ -63,49 +63,49 @@ def events(
         return
     page: answers.PaginatedEventList = session.get(path, limit=limit, offset=offset, **params)
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         rows = []
         for item in page["items"]:
             text = item["text"]
             first, *more = [text] if out.wide else textwrap.wrap(text, EVENT_TEXT_WIDTH) or [""]
-            rows += [[moment(item["at"]), item["kind"], first], *(["", "", line] for line in more)]
-        out.listing(table(COLUMNS["events"], rows))
-        out.line(f"{len(page['items'])} of {page['total']}")
+            rows += [[format_timestamp(item["at"]), item["kind"], first], *(["", "", line] for line in more)]
+        out.print_listing(build_table(COLUMNS["events"], rows))
+        out.print_line(f"{len(page['items'])} of {page['total']}")
 
-    session.show(page, people)
+    session.show(page, render)
 
 
 # The lists that can be limited to one deployment.
-OF_ONE = frozenset({"allocations", "bids", "events"})
+PER_DEPLOYMENT_LISTS = frozenset({"allocations", "bids", "events"})
 COLUMNS = {
-    "deployments": SIZES,
+    "deployments": SIZE_COLUMNS,
     "allocations": ("name", "deployment", "id", "state", "owner", "machine", "executor", "kept", "note"),
     "nodes": ("name", "state", "last seen", "did"),
     "bids": ("for", "machine", "site", "verdict", "cost"),
     "events": ("at", "kind", "text"),
 }
 # The names that kubectl has for these lists.
-OTHER_NAMES = {
+LIST_ALIASES = {
     **dict.fromkeys(("deployment", "deploy", "all"), "deployments"),
     **dict.fromkeys(("pods", "pod", "po", "services", "svc", "containers"), "allocations"),
     **dict.fromkeys(("node", "machines"), "nodes"),
 }
 
 
-class Kind(click.Choice[str]):
+class ListNameChoice(click.Choice[str]):
     """The name of a list, ours or that of another tool."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return our name."""
-        return super().convert(OTHER_NAMES.get(value, value), param, ctx)
+        return super().convert(LIST_ALIASES.get(value, value), param, ctx)
 
 
-@verb(
+@cli_command(
     "get",
     help="List deployments, allocations, nodes, bids or events. With DEPLOYMENT, list the "
     "allocations, bids or events of that deployment.",
 )
-@click.argument("what", type=Kind(sorted(COLUMNS)))
+@click.argument("what", type=ListNameChoice(sorted(COLUMNS)))
 @click.argument("of", metavar="[DEPLOYMENT]", default="")
 @click.option(
     "--status", default="", help="Only this status; for deployments also an outcome, such as stopped."
@@ -140,72 +140,72 @@ def get(
     limit: int,
     offset: int,
     replaced: bool,
-    **asked: Any,
+    **event_filters: Any,
 ) -> None:
     """Print one page of a list. Allocations, bids and events can be limited to one DEPLOYMENT."""
-    if of and what not in OF_ONE:
+    if of and what not in PER_DEPLOYMENT_LISTS:
         raise click.UsageError(f"`get {what}` takes no DEPLOYMENT")
     if replaced and what != "allocations":
         raise click.UsageError("--replaced works only with `get allocations`")
     if what == "events":
-        asked["deployment"] = asked["deployment"] or of
-        events(session, search=search, sort=sort, limit=limit, offset=offset, **asked)
+        event_filters["deployment"] = event_filters["deployment"] or of
+        print_events(session, search=search, sort=sort, limit=limit, offset=offset, **event_filters)
         return
-    if given := [name for name, value in asked.items() if value]:
-        raise click.UsageError(f"--{given[0]} works only with `get events`")
+    if used_filters := [name for name, value in event_filters.items() if value]:
+        raise click.UsageError(f"--{used_filters[0]} works only with `get events`")
     params = {"search": search, "ordering": sort, "limit": limit, "offset": offset, "replaced": replaced}
     ended = what == "deployments" and status in list(Outcome)
     params["verdict" if what == "bids" else "outcome" if ended else "status"] = status
     if of:
-        found = session.deployment(of)["id"]
-        params["request__deployment" if what == "bids" else "deployment"] = found
+        deployment_id = session.deployment(of)["id"]
+        params["request__deployment" if what == "bids" else "deployment"] = deployment_id
         if what == "bids":
             params["ordering"] = sort or "-request__round,ensemble_node,cost"
     page = session.get(f"/{what}/", **{key: value for key, value in params.items() if value})
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         cells: dict[str, Callable[[Any], dict[str, str]]] = {
-            "deployments": cells_of,
-            "allocations": _allocation,
-            "nodes": _node,
-            "bids": _bid,
+            "deployments": build_deployment_cells,
+            "allocations": _build_allocation_cells,
+            "nodes": _build_node_cells,
+            "bids": _build_bid_cells,
         }
         items = [cells[what](item) for item in page["items"]]
         rows = [[item[name] for name in COLUMNS[what]] for item in items]
         below = [item.get("below", "").splitlines() for item in items]
-        out.listing(table(COLUMNS[what], rows), below)
-        out.line(f"{len(page['items'])} of {page['total']}")
+        out.print_listing(build_table(COLUMNS[what], rows), below)
+        out.print_line(f"{len(page['items'])} of {page['total']}")
 
-    session.show(page, people)
+    session.show(page, render)
 
 
-def _allocation(item: answers.Allocation) -> dict[str, str]:
+def _build_allocation_cells(item: answers.Allocation) -> dict[str, str]:
     """Return the cells of an allocation. Sites of earlier releases do not send all members."""
     size = item.get("kept_bytes")
     return {
-        "name": item["name"] + round_of(item),
+        "name": item["name"] + format_round_suffix(item),
         "deployment": item.get("deployment_name", ""),
         "id": item["deployment_id"][:8],
         "state": get_state_label(item.get("standing") or item["status"]),
         "owner": item.get("owner_name", ""),
-        "machine": where(item),
+        "machine": format_machine_name(item),
         "executor": item["executor"],
         "kept": format_byte_size(size) if size else "",
         "note": "; ".join(filter(None, (item["health"], item["reason"]))),
     }
 
 
-def _node(item: answers.Node) -> dict[str, str]:
+def _build_node_cells(item: answers.Node) -> dict[str, str]:
     return {
         "name": item["name"],
         "state": get_state_label(item.get("state") or ""),
-        "last seen": age(item.get("last_seen_at")),
+        "last seen": format_age(item.get("last_seen_at")),
         "did": item["did"],
     }
 
 
-def _bid(item: answers.Bid) -> dict[str, str]:
-    bid = bid_row(item)
+def _build_bid_cells(item: answers.Bid) -> dict[str, str]:
+    bid = format_bid_fields(item)
     return {
         "for": item["ensemble_node"],
         "machine": item["node"] or "",

@@ -11,20 +11,22 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.accounts.consent import machines, own_machines_option
+from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.completion import deployment_names
+from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.common.output import EXIT_FAILED, Output, table
-from dmsweb.cli.common.session import Session, about, verb
-from dmsweb.cli.deployment.reading import tell_volumes
-from dmsweb.cli.deployment.show import reasons_table, sentence, tell_placement
-from dmsweb.cli.deployment.source import Source, source_options, text_of
+from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
+from dmsweb.cli.common.session import Session, build_node_request, cli_command
+from dmsweb.cli.deployment.ensemble_file import print_volume_status
+from dmsweb.cli.deployment.show import format_reason_sentence, print_placement_warnings, print_reasons_table
+from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text, source_options
 from dmsweb.cli.files.uploads import Uploads
-from dmsweb.cli.node.machine import STORED, amounts_table
+from dmsweb.cli.node.machine import STORED, build_resources_table
 
 
-@verb("drain", help="Make a node take no new work until --off. Running work may finish, move or be stopped.")
+@cli_command(
+    "drain", help="Make a node take no new work until --off. Running work may finish, move or be stopped."
+)
 @click.argument("node", default="")
 @click.option("--off", is_flag=True, help="Take new work again.")
 @click.option("--stop", is_flag=True, help="Shut down deployments with services; tasks always finish.")
@@ -46,29 +48,31 @@ def drain(
 ) -> None:
     if off and (stop or reason):
         raise click.UsageError("--off takes neither --stop nor --reason")
-    leaving = {"Move": True, "NoticeSeconds": notice} if move or notice is not None else {}
-    if leaving and (off or stop):
+    move_fields = {"Move": True, "NoticeSeconds": notice} if move or notice is not None else {}
+    if move_fields and (off or stop):
         raise click.UsageError("--move and --notice take neither --off nor --stop")
-    request = about(node or named, {"Drain": not off, "Reason": reason, "Stop": stop} | leaving)
-    answer = session.call("/dms/node/drain", request)
-    session.show(answer, _drain_line(answer))
+    request = build_node_request(
+        node or named, {"Drain": not off, "Reason": reason, "Stop": stop} | move_fields
+    )
+    response = session.call("/dms/node/drain", request)
+    session.show(response, _describe_drain(response))
 
 
-def _drain_line(answer: answers.DrainResponse) -> str:
-    if not answer["Draining"]:
+def _describe_drain(response: answers.DrainResponse) -> str:
+    if not response["Draining"]:
         return "the node takes new work again"
-    if answer["Drained"]:
+    if response["Drained"]:
         return "drained: nothing runs on the node"
-    stopping = f", {answer['Stopping']} deployments are being stopped" if answer["Stopping"] else ""
-    return f"draining: {answer['Allocations']} allocations still run{stopping}; {DMS} machines shows when it is done"
+    stopping = f", {response['Stopping']} deployments are being stopped" if response["Stopping"] else ""
+    return f"draining: {response['Allocations']} allocations still run{stopping}; {DMS} machines shows when it is done"
 
 
-@verb(
+@cli_command(
     "plan",
     help="Show what the site would do with an ensemble now, and where it would run or why it cannot. "
     "For a DEPLOYMENT, show its next step and what it waits for.",
 )
-@click.argument("deployment", default="", shell_complete=deployment_names)
+@click.argument("deployment", default="", shell_complete=complete_deployment_names)
 @source_options
 @click.option("--strict", is_flag=True, help="Refuse an ensemble that has warnings.")
 @click.option("--name", default="", help="Name of the deployment, as for deploy.")
@@ -91,82 +95,94 @@ def plan(
     if deployment:
         if any((files, profiles, env_files, strict, name, queue, replace, own_machines)):
             raise click.UsageError("give a DEPLOYMENT or the options for an ensemble, not both")
-        _next_step(session, deployment)
+        _print_next_step(session, deployment)
         return
-    text, warnings = text_of(
-        session, Source(files, profiles, env_files), Uploads(site=session), strict=strict
+    text, warnings = load_ensemble_text(
+        session, SourceOptions(files, profiles, env_files), Uploads(site=session), strict=strict
     )
-    asked = {"Ensemble": text, "Name": name, "Queue": queue, "Replace": replace, **machines(own=own_machines)}
-    made = session.call("/dms/node/deployment/plan", {key: value for key, value in asked.items() if value})
-    tell_placement(session, made.get("warnings", []))
-    answer = {"warnings": warnings, **made}
-    tell_volumes(session, made.get("volumes", []))
-    session.show(answer, lambda out: _plan_lines(out, made))
-    if not made["placeable"]:
+    request = {
+        "Ensemble": text,
+        "Name": name,
+        "Queue": queue,
+        "Replace": replace,
+        **build_machines_field(own=own_machines),
+    }
+    planned = session.call(
+        "/dms/node/deployment/plan", {key: value for key, value in request.items() if value}
+    )
+    print_placement_warnings(session, planned.get("warnings", []))
+    document = {"warnings": warnings, **planned}
+    print_volume_status(session, planned.get("volumes", []))
+    session.show(document, lambda out: _print_plan(out, planned))
+    if not planned["placeable"]:
         session.exit(EXIT_FAILED)
 
 
-def _next_step(session: Session, deployment: str) -> None:
+def _print_next_step(session: Session, deployment: str) -> None:
     try:
-        answer = session.call("/dms/node/deployment/status", {"ID": deployment, "IncludePlan": True})
+        response = session.call("/dms/node/deployment/status", {"ID": deployment, "IncludePlan": True})
     except Refusal as refusal:
         if refusal.code == "not_found" and os.path.isfile(deployment):  # noqa: PTH113  # Path raises for long names
             raise click.UsageError(f"for a file, write {DMS} plan -f {shlex.quote(deployment)}") from None
         raise
 
-    def people(out: Output) -> None:
-        _action_lines(out, answer["Plan"]["actions"])
-        if not answer["Plan"]["actions"]:
-            out.line(f"nothing to do now: it is {answer['Status']}")
-        for what in answer["Plan"]["waits_for"]:
-            out.line(f"waits for {what}")
+    def render(out: Output) -> None:
+        _print_actions(out, response["Plan"]["actions"])
+        if not response["Plan"]["actions"]:
+            out.print_line(f"nothing to do now: it is {response['Status']}")
+        for what in response["Plan"]["waits_for"]:
+            out.print_line(f"waits for {what}")
 
-    session.show(answer, people)
-
-
-def _action_lines(out: Output, actions: list[answers.PlannedAction]) -> None:
-    for number, one in enumerate(actions, 1):
-        out.line(f"{number}. {one['action']}{' ' if one['subject'] else ''}{one['subject']}: {one['reason']}")
+    session.show(response, render)
 
 
-def _plan_lines(out: Output, answer: answers.PlanResponse) -> None:
-    _action_lines(out, answer.get("actions", []))  # releases before 0.3 name none
-    if answer["placeable"]:
+def _print_actions(out: Output, actions: list[answers.PlannedAction]) -> None:
+    for number, action in enumerate(actions, 1):
+        out.print_line(
+            f"{number}. {action['action']}{' ' if action['subject'] else ''}{action['subject']}: {action['reason']}"
+        )
+
+
+def _print_plan(out: Output, response: answers.PlanResponse) -> None:
+    _print_actions(out, response.get("actions", []))  # releases before 0.3 name none
+    if response["placeable"]:
         rows = [
             [
                 item["subject"],
                 item["peer"],
                 item["site_name"] or "this site",
                 f"{item['cost']:.2f}",
-                sentence(item["why"]),
+                format_reason_sentence(item["why"]),
                 ", ".join(item["allocations"]),
-                _ports(item["ports"]),
+                _format_planned_ports(item["ports"]),
             ]
-            for item in answer["placements"]
+            for item in response["placements"]
         ]
-        out.table(table(["ensemble node", "on", "site", "cost", "why", "allocations", "ports"], rows))
-        for travel in (text for item in answer["placements"] for text in item.get("datasets", ())):
-            out.line(travel)
-        for condition in dict.fromkeys(
-            text for item in answer["placements"] for text in item.get("conditions", ())
-        ):
-            out.line(condition)
-        # Release 0.1 names no price.
-        if price := answer.get("price", {}).get("words"):
-            out.line(f"price: {price}")
-    else:
-        out.line(
-            "the ensemble cannot be placed"
-            + (f" now; {DMS} deploy --queue would wait for free resources" if answer["would_queue"] else "")
+        out.print_table(
+            build_table(["ensemble node", "on", "site", "cost", "why", "allocations", "ports"], rows)
         )
-        reasons_table(out, answer["reasons"])
-    needs = [(item["subject"], item["needed"]) for item in answer["allocations"]]
+        for travel in (text for item in response["placements"] for text in item.get("datasets", ())):
+            out.print_line(travel)
+        for condition in dict.fromkeys(
+            text for item in response["placements"] for text in item.get("conditions", ())
+        ):
+            out.print_line(condition)
+        # Release 0.1 names no price.
+        if price := response.get("price", {}).get("words"):
+            out.print_line(f"price: {price}")
+    else:
+        out.print_line(
+            "the ensemble cannot be placed"
+            + (f" now; {DMS} deploy --queue would wait for free resources" if response["would_queue"] else "")
+        )
+        print_reasons_table(out, response["reasons"])
+    needs = [(item["subject"], item["needed"]) for item in response["allocations"]]
     order = ("needed", "free", "allocated", "committed", *STORED, "used_by_others", "onboarded")
-    totals = cast("Mapping[str, answers.ResourcesView]", answer["totals"])
+    totals = cast("Mapping[str, answers.ResourcesView]", response["totals"])
     needs += [(name.replace("_", " "), totals[name]) for name in order if name in totals]
-    out.table(amounts_table(needs))
+    out.print_table(build_resources_table(needs))
 
 
-def _ports(ports: answers.PlannedPorts) -> str:
+def _format_planned_ports(ports: answers.PlannedPorts) -> str:
     dynamic = [f"{ports['dynamic']} chosen by the node"] if ports["dynamic"] else []
     return ", ".join([*map(str, ports["static"]), *dynamic])

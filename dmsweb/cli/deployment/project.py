@@ -16,8 +16,8 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.compose_names import DOTENV, NAMES
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.completion import deployment_names
-from dmsweb.cli.common.lacking import unless_lacking
+from dmsweb.cli.common.completion import complete_deployment_names
+from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
 from dmsweb.cli.common.session import Session
 
 if TYPE_CHECKING:
@@ -27,11 +27,11 @@ PROJECT = "compose project"  # its key in the `meta` of click
 ID_LENGTH = 64
 _ID = re.compile(r"[0-9a-f]{8,64}")
 
-deployment_argument = click.argument("deployment", default="", shell_complete=deployment_names)
+deployment_argument = click.argument("deployment", default="", shell_complete=complete_deployment_names)
 
 
 @dataclass(frozen=True, slots=True)
-class Project:
+class ProjectOptions:
     """The options that stand between `compose` and its verb, and what the verb has learned about the deployment.
 
     `prefix` is the name with which its volumes begin, unless its files say that. `staying` are deployed services of
@@ -46,34 +46,34 @@ class Project:
     prefix: str = ""
     staying: tuple[str, ...] = ()
 
-    def called(self, session: Session) -> str:
+    def resolve_name(self, session: Session) -> str:
         """Return the name of the project's deployment."""
-        return self.name or self.outline(session).name
+        return self.name or self.load_outline(session).name
 
-    def outline(self, session: Session) -> ProjectOutline:
+    def load_outline(self, session: Session) -> ProjectOutline:
         """Return the name and the services that its files have."""
-        from dmsweb.cli.deployment.source import Source, outline_here  # it loads the parser
+        from dmsweb.cli.deployment.source import SourceOptions, find_project_outline  # it loads the parser
 
-        found = outline_here(session, Source(self.files, self.profiles, self.env_files))
-        if found is None:
+        outline = find_project_outline(session, SourceOptions(self.files, self.profiles, self.env_files))
+        if outline is None:
             raise click.UsageError(f"this folder has no compose file; name one: {DMS} compose -f FILE")
-        return found
+        return outline
 
 
-def typed_project() -> Project:
+def get_project_options() -> ProjectOptions:
     """Return the options of the `compose` that runs this verb; empty ones without it."""
     ctx = click.get_current_context(silent=True)
-    found: Project = ctx.meta.get(PROJECT, Project()) if ctx else Project()
-    return found
+    options: ProjectOptions = ctx.meta.get(PROJECT, ProjectOptions()) if ctx else ProjectOptions()
+    return options
 
 
-def meant(session: Session, deployment: str) -> str:
+def resolve_deployment_name(session: Session, deployment: str) -> str:
     """Return `deployment`, or if it is empty the name under which `deploy` submits this folder's project."""
     if deployment:
         return deployment
     if session.project is not None:
         return session.project()
-    project = project_here(session)
+    project = find_current_project(session)
     if project is None:
         raise click.UsageError(
             f"name the deployment, which {DMS} ps --all lists; this folder has no compose file"
@@ -81,34 +81,34 @@ def meant(session: Session, deployment: str) -> str:
     return project.name
 
 
-def meant_with_services(session: Session, words: Sequence[str]) -> tuple[str, tuple[str, ...]]:
+def resolve_deployment_and_services(session: Session, words: Sequence[str]) -> tuple[str, tuple[str, ...]]:
     """Return the deployment and the services that `[DEPLOYMENT] [SERVICE...]` means.
 
     The first word is a service only if no deployment has that name, and this folder's project has such a service.
     After `compose`, every word is a service.
     """
-    given = tuple(filter(None, words))
+    names = tuple(filter(None, words))
     if session.project is not None:
-        return session.project(), given
-    first, *others = given or [""]
+        return session.project(), names
+    first, *others = names or [""]
     # An id or a name with a slash is no service, and costs neither a request nor the parser.
     if (
         first
         and len(first) < ID_LENGTH
         and "/" not in first
-        and _may_be_here()
-        and not exists(session, first)
+        and _may_have_compose_file()
+        and not deployment_exists(session, first)
     ):
         try:
-            project = project_here(session)
+            project = find_current_project(session)
         except Refusal:
             project = None
         if project is not None and _is_service(first, project):
-            return project.name, given
-    return meant(session, first), tuple(others)
+            return project.name, names
+    return resolve_deployment_name(session, first), tuple(others)
 
 
-def exists(session: Session, deployment: str) -> bool:
+def deployment_exists(session: Session, deployment: str) -> bool:
     """Return False if the site says that it has no such deployment."""
     try:
         session.deployment(deployment)
@@ -117,7 +117,7 @@ def exists(session: Session, deployment: str) -> bool:
     return True
 
 
-def own_deployment(session: Session, name: str) -> answers.DeploymentDetail | None:
+def find_own_deployment(session: Session, name: str) -> answers.DeploymentDetail | None:
     """Return the deployment that `apply` would change, or nothing. A name without an owner means one's own."""
     try:
         document = session.deployment(name)
@@ -128,17 +128,17 @@ def own_deployment(session: Session, name: str) -> answers.DeploymentDetail | No
     return None if document["name"] == name and document["owner"] != session.get("/me/")["did"] else document
 
 
-def refuse_anothers(session: Session, project: str) -> None:
+def require_own_project(session: Session, project: str) -> None:
     """Raise Refusal if the name of a project would mean a deployment of somebody else. Many projects are called app."""
     owner = ""
-    with unless_lacking():
-        owner = "" if own_deployment(session, project) else session.deployment(project)["owner_name"]
+    with suppress_missing_or_forbidden():
+        owner = "" if find_own_deployment(session, project) else session.deployment(project)["owner_name"]
     if owner:
         hint = f"to delete that of {owner}, name it: {DMS} delete {owner}/{project}"
         raise Refusal("not_found", f"you have no deployment called {project}", status=404, hint=hint)
 
 
-def called(session: Session, deployment: str) -> str:
+def fetch_display_name(session: Session, deployment: str) -> str:
     """Return the name for an answer about a deployment: the word that was typed, unless that is an id."""
     if _ID.fullmatch(deployment):
         with suppress(Refusal):  # a token may allow a behavior, and no list
@@ -153,16 +153,16 @@ def _is_service(word: str, project: ProjectOutline) -> bool:
     return name in project.services or (number.isdecimal() and service in project.services)
 
 
-def project_here(session: Session) -> ProjectOutline | None:
+def find_current_project(session: Session) -> ProjectOutline | None:
     """Return the compose project of this folder; None if it has none."""
-    if not _may_be_here():
+    if not _may_have_compose_file():
         return None
-    from dmsweb.cli.deployment.source import outline_here  # it loads the parser, which takes time
+    from dmsweb.cli.deployment.source import find_project_outline  # it loads the parser, which takes time
 
-    return outline_here(session)
+    return find_project_outline(session)
 
 
-def _may_be_here() -> bool:
+def _may_have_compose_file() -> bool:
     """Return whether anything here could name a compose file."""
     if os.environ.get("COMPOSE_FILE") or os.environ.get("COMPOSE_ENV_FILES"):
         return True

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import click
 
-from dmsweb.cli.common.completion import deployment_names
-from dmsweb.cli.common.output import Output, table
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.completion import complete_deployment_names
+from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.session import Session, cli_command
 
 
-@verb("share", help="Let a person or a team see, use or manage a deployment. Without WITH, show who may.")
-@click.argument("deployment", shell_complete=deployment_names)
+@cli_command(
+    "share", help="Let a person or a team see, use or manage a deployment. Without WITH, show who may."
+)
+@click.argument("deployment", shell_complete=complete_deployment_names)
 @click.argument("name", metavar="[WITH]", required=False, default="")
 @click.option("--may", "level", type=click.Choice(["see", "use", "manage"]), default="see", show_default=True)
 @click.option("--stop", is_flag=True, help="End the sharing with this person or team.")
@@ -26,10 +28,13 @@ def share(session: Session, deployment: str, name: str, level: str, stop: bool, 
     if stop and not name:
         raise click.UsageError("--stop needs the name of a person or a team")
     payload = {"ID": deployment, "With": name} | ({} if stop else {"Level": level})
-    answer = session.call("/dms/node/deployment/share", payload)
+    response = session.call("/dms/node/deployment/share", payload)
 
-    def people(out: Output) -> None:
-        rows = [[one["Name"], "team" if one["Team"] else "person", one["Level"]] for one in answer["Shared"]]
-        out.table(table(["shared with", "", "may"], rows), f"{deployment} is shared with nobody")
+    def render(out: Output) -> None:
+        rows = [
+            [grantee["Name"], "team" if grantee["Team"] else "person", grantee["Level"]]
+            for grantee in response["Shared"]
+        ]
+        out.print_table(build_table(["shared with", "", "may"], rows), f"{deployment} is shared with nobody")
 
-    session.show(answer, people)
+    session.show(response, render)

@@ -27,31 +27,31 @@ from websockets.typing import Origin
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.client import CONNECT_TIMEOUT_S, Answered, Client
+from dmsweb.cli.common.client import CONNECT_TIMEOUT_S, Client, SiteRefusal
 from dmsweb.cli.common.session import Session
 
 CHUNK_BYTES = 32_768
-AGAIN_S = 2.0
+DOUBLE_INTERRUPT_S = 2.0
 FIRST_WINDOW_BYTES = 65_536
 INTERRUPTED, BROKEN_PIPE = 130, 141
 
 
-def carry(session: Session, path: str, has_tty: bool) -> int:
+def run_exec_session(session: Session, path: str, has_tty: bool) -> int:
     """Run the session whose ticket is in `path` until it ends, and return the exit code. Raises Refusal."""
     raw = has_tty and sys.stdin.isatty()
-    with _raw(sys.stdin.fileno()) if raw else contextlib.nullcontext():
-        carrier = Carrier(session, has_tty)
+    with _use_raw_mode(sys.stdin.fileno()) if raw else contextlib.nullcontext():
+        exec_client = ExecClient(session, has_tty)
         try:
-            code = asyncio.run(carrier.run(path))
-        except (InvalidHandshake, InvalidURI, OSError, TimeoutError) as fault:
-            raise unreachable(session.client, fault) from None
-    if carrier.reason:
-        session.output.log(f"dms: {carrier.reason.replace('_', ' ')}")
+            code = asyncio.run(exec_client.run(path))
+        except (InvalidHandshake, InvalidURI, OSError, TimeoutError) as error:
+            raise build_websocket_refusal(session.client, error) from None
+    if exec_client.reason:
+        session.output.log(f"dms: {exec_client.reason.replace('_', ' ')}")
     return code
 
 
 @contextlib.contextmanager
-def _raw(handle: int) -> Iterator[None]:
+def _use_raw_mode(handle: int) -> Iterator[None]:
     """Set the terminal to raw mode, so that every key goes to the command; restore it at the end."""
     before = termios.tcgetattr(handle)
     try:
@@ -61,7 +61,7 @@ def _raw(handle: int) -> Iterator[None]:
         termios.tcsetattr(handle, termios.TCSADRAIN, before)
 
 
-class Carrier:
+class ExecClient:
     """One exec session: moves input, output and signals between this terminal and the site."""
 
     def __init__(self, session: Session, has_tty: bool) -> None:
@@ -79,7 +79,7 @@ class Carrier:
     async def run(self, path: str) -> int:
         """Connect, move data until the command ends, and return the exit code."""
         self.loop = asyncio.get_running_loop()
-        async with connection_to(self.session.client, path) as socket:
+        async with connect_site_websocket(self.session.client, path) as socket:
             self.socket = socket
             self._handle_signals()
             threading.Thread(target=self._read_input, name="input", daemon=True).start()
@@ -99,8 +99,8 @@ class Carrier:
                     continue
                 document = json.loads(message)
                 if "exit" in document:
-                    return self._ended(document)
-                self._heard(document)
+                    return self._handle_exit(document)
+                self._handle_control_message(document)
         except ConnectionClosed:
             pass
         except BrokenPipeError:
@@ -113,35 +113,37 @@ class Carrier:
             hint=f"{DMS} status shows whether the site runs",
         )
 
-    def _heard(self, document: dict[str, Any]) -> None:
+    def _handle_control_message(self, document: dict[str, Any]) -> None:
         if "error" in document:
             problem = document["error"]
-            raise Answered(problem, int(problem.get("status", 500)))
+            raise SiteRefusal(problem, int(problem.get("status", 500)))
         if "stream" in document:
             self.stream = str(document["stream"])
         elif "started" in document:
             self.started = True
-            self._allow(int(document["started"].get("window", self.window)), 0)
+            self._update_send_window(int(document["started"].get("window", self.window)), 0)
         elif "taken" in document:
-            self._allow(self.window, int(document["taken"]))
+            self._update_send_window(self.window, int(document["taken"]))
 
-    def _allow(self, window: int, taken: int) -> None:
+    def _update_send_window(self, window: int, taken: int) -> None:
         with self.taken:
             self.window = window
             self.unconfirmed -= taken
             self.taken.notify_all()
 
-    def _ended(self, document: dict[str, Any]) -> int:
+    def _handle_exit(self, document: dict[str, Any]) -> int:
         code, reason = int(document["exit"]), str(document.get("reason") or "")
         if self.session.json:
-            self.session.output.json_line({"exit_code": code, "reason": reason})
+            self.session.output.print_json_line({"exit_code": code, "reason": reason})
         else:
             self.reason = reason
         return code
 
     def _write(self, data: bytes) -> None:
         if self.session.json:
-            self.session.output.json_line({"stream": self.stream, "text": data.decode("utf-8", "replace")})
+            self.session.output.print_json_line(
+                {"stream": self.stream, "text": data.decode("utf-8", "replace")}
+            )
             return
         handle = 2 if self.stream == "stderr" else 1
         left = memoryview(data)
@@ -174,9 +176,11 @@ class Carrier:
             return
         if not self.ended and not self.loop.is_closed():
             with contextlib.suppress(Exception):
-                asyncio.run_coroutine_threadsafe(self._say({"eof": True}), self.loop).result()
+                asyncio.run_coroutine_threadsafe(
+                    self._send_control_message({"eof": True}), self.loop
+                ).result()
 
-    async def _say(self, message: dict[str, Any]) -> None:
+    async def _send_control_message(self, message: dict[str, Any]) -> None:
         with contextlib.suppress(ConnectionClosed):
             await self.socket.send(json.dumps(message))
 
@@ -184,36 +188,36 @@ class Carrier:
         add = self.loop.add_signal_handler
         self.tasks: set[asyncio.Task[None]] = set()
         if self.tty:
-            add(signal.SIGWINCH, lambda: self._later(self._resized()))
-        add(signal.SIGINT, lambda: self._later(self._interrupted()))
+            add(signal.SIGWINCH, lambda: self._spawn_task(self._send_window_size()))
+        add(signal.SIGINT, lambda: self._spawn_task(self._handle_interrupt()))
         for number in (signal.SIGTERM, signal.SIGHUP):
-            add(number, lambda code=128 + number: self._later(self._leave(code)))  # type: ignore[misc]
+            add(number, lambda code=128 + number: self._spawn_task(self._disconnect(code)))  # type: ignore[misc]
 
-    def _later(self, work: Any) -> None:
+    def _spawn_task(self, work: Any) -> None:
         task = asyncio.ensure_future(work)
         self.tasks.add(task)
         task.add_done_callback(self.tasks.discard)
 
-    async def _resized(self) -> None:
-        from dmsweb.cli.deployment.execute import window
+    async def _send_window_size(self) -> None:
+        from dmsweb.cli.deployment.execute import get_window_size
 
-        await self._say({"resize": list(window())})
+        await self._send_control_message({"resize": list(get_window_size())})
 
-    async def _interrupted(self) -> None:
+    async def _handle_interrupt(self) -> None:
         """Pass Ctrl-C on to the command. A second one within two seconds ends the session."""
         now = time.monotonic()
-        if now - self.interrupted_at < AGAIN_S:
-            await self._leave(INTERRUPTED)
+        if now - self.interrupted_at < DOUBLE_INTERRUPT_S:
+            await self._disconnect(INTERRUPTED)
             return
         self.interrupted_at = now
-        await self._say({"signal": "INT"})
+        await self._send_control_message({"signal": "INT"})
 
-    async def _leave(self, code: int) -> None:
+    async def _disconnect(self, code: int) -> None:
         self.left = code
         await self.socket.close()
 
 
-class InputCarrier(Carrier):
+class InputOnlyExecClient(ExecClient):
     """Sends only input, to the command of the allocation itself, from another thread than the main one."""
 
     def _handle_signals(self) -> None:
@@ -222,24 +226,24 @@ class InputCarrier(Carrier):
     def _write(self, data: bytes) -> None:
         """Drop output: the log has it."""
 
-    def _ended(self, document: dict[str, Any]) -> int:
+    def _handle_exit(self, document: dict[str, Any]) -> int:
         """Print nothing: the allocation has an exit code of its own."""
         return int(document["exit"])
 
 
-def unreachable(client: Client, fault: Exception) -> Refusal:
+def build_websocket_refusal(client: Client, error: Exception) -> Refusal:
     """Return the refusal for a WebSocket that could not be opened."""
     hint = "a proxy before the site must allow WebSockets below /ws/"
-    return Refusal("connection_lost", f"the connection to {client.url} failed: {fault}", hint=hint)
+    return Refusal("connection_lost", f"the connection to {client.url} failed: {error}", hint=hint)
 
 
-def connection_to(client: Client, path: str) -> connect:
+def connect_site_websocket(client: Client, path: str) -> connect:
     """Return a WebSocket to `path` of the client's site, authenticated with the client's token."""
-    address, options = way_to(client, path)
+    address, options = build_websocket_arguments(client, path)
     return connect(address, **options)
 
 
-def way_to(client: Client, path: str) -> tuple[str, dict[str, Any]]:
+def build_websocket_arguments(client: Client, path: str) -> tuple[str, dict[str, Any]]:
     """Return the address of a WebSocket of the client's site, and the options for `connect`."""
     parts = urlsplit(client.url)
     scheme = "wss" if parts.scheme == "https" else "ws"

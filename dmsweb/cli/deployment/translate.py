@@ -10,11 +10,13 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.translate import Translation
 from dmsweb.cli.common.output import EXIT_FAILED
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.files.compose import ComposeFiles
 
 
-@verb("translate", help="Convert a compose file (-: standard input) to an ensemble; needs no running site.")
+@cli_command(
+    "translate", help="Convert a compose file (-: standard input) to an ensemble; needs no running site."
+)
 @click.argument("files", metavar="FILE...", nargs=-1, required=True)
 @click.option("--out", "-o", default="-", help="File for the ensemble; default: standard output.")
 @click.option(
@@ -53,43 +55,43 @@ def translate_(
     """
     project = ComposeFiles.find(files, profiles, env_files, session.output.log)
     assert project is not None  # click demands a file
-    done = project.translation()
-    if done.text is not None and out != "-":
+    translation = project.translate()
+    if translation.text is not None and out != "-":
         try:
-            Path(out).write_text(done.text, encoding="utf-8")
+            Path(out).write_text(translation.text, encoding="utf-8")
         except OSError as error:
             raise Refusal("unwritable", f"{out}: {error.strerror}", hint="give another file to -o") from None
-    _say(session, files[0], done)
+    _print_translation_report(session, files[0], translation)
     if session.json:
-        session.output.json(done.document() | {"out": out if out != "-" else ""})
-    elif done.text is not None and out == "-":
+        session.output.print_json(translation.document() | {"out": out if out != "-" else ""})
+    elif translation.text is not None and out == "-":
         # An ensemble is UTF-8, whatever the terminal can show.
-        click.echo(done.text.encode(), nl=False)
-    if done.text is None:
+        click.echo(translation.text.encode(), nl=False)
+    if translation.text is None:
         session.exit(EXIT_FAILED)
 
 
-def _say(session: Session, file: str, done: Translation) -> None:
-    for word, problems in (
-        ("error", done.errors),
-        ("not carried over", done.not_carried),
-        ("assumed", done.assumed),
+def _print_translation_report(session: Session, file: str, translation: Translation) -> None:
+    for severity, problems in (
+        ("error", translation.errors),
+        ("not carried over", translation.not_carried),
+        ("assumed", translation.assumed),
     ):
         for problem in problems:
-            session.output.log(_line(file, word, problem))
-    if done.ensemble is None:
+            session.output.log(_format_problem(file, severity, problem))
+    if translation.ensemble is None:
         session.output.log(f"{file}: not translated")
         return
-    allocations, nodes = len(done.ensemble.allocations), len(done.ensemble.nodes)
+    allocations, nodes = len(translation.ensemble.allocations), len(translation.ensemble.nodes)
     session.output.log(
-        f"{file}: translated; allocations: {allocations}, nodes: {nodes}, not carried over: {len(done.not_carried)}"
+        f"{file}: translated; allocations: {allocations}, nodes: {nodes}, not carried over: {len(translation.not_carried)}"
     )
 
 
-def _line(file: str, word: str, problem: Problem) -> str:
+def _format_problem(file: str, severity: str, problem: Problem) -> str:
     hint = f"; {problem.hint}" if problem.hint else ""
     place = (
         f"{problem.file or file}:{problem.line}:{problem.column}" if problem.line else problem.file or file
     )
     path = f"{problem.path}: " if problem.path else ""
-    return f"{place}: {word}: {path}{problem.message}{hint}"
+    return f"{place}: {severity}: {path}{problem.message}{hint}"

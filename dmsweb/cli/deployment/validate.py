@@ -10,15 +10,15 @@ from deployments.spec.ensemble.parse import EnsembleParseResult
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.secrets import list_allocation_secrets
 from deployments.spec.translate import Translation
-from dmsweb.cli.common.lacking import if_answered
+from dmsweb.cli.common.optional_requests import warn_on_refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.reading import check, problem_line
-from dmsweb.cli.deployment.source import Source, differences, read_source, source_options
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.ensemble_file import format_problem_line, parse_ensemble_file
+from dmsweb.cli.deployment.source import SourceOptions, list_compose_differences, read_source, source_options
 from dmsweb.cli.files.uploads import Uploads
 
 
-@verb(
+@cli_command(
     "validate",
     help="Check an ensemble or compose files (- reads standard input); default: the compose file in this folder. "
     "Needs no running site.",
@@ -38,39 +38,43 @@ def validate(
 
     With --json, the document is {valid, errors[], warnings[]}. What differs from compose is a warning.
     """
-    file, found = read_source(session, Source((*files, *named), profiles, env_files), Uploads(site=session))
-    if isinstance(found, Translation):
-        parsed = EnsembleParseResult(found.ensemble, found.errors, tuple(differences(found)))
+    file, loaded = read_source(
+        session, SourceOptions((*files, *named), profiles, env_files), Uploads(site=session)
+    )
+    if isinstance(loaded, Translation):
+        parsed = EnsembleParseResult(loaded.ensemble, loaded.errors, tuple(list_compose_differences(loaded)))
     else:
-        parsed = check(file, found)
-    parsed = _with_secrets(session, parsed)
-    session.show(parsed.document(), lambda out: _people(out, file, parsed))
+        parsed = parse_ensemble_file(file, loaded)
+    parsed = _add_missing_secret_errors(session, parsed)
+    session.show(parsed.document(), lambda out: _print_validation_result(out, file, parsed))
     if parsed.all_errors or (strict and parsed.all_warnings):
         session.exit(EXIT_FAILED)
 
 
-def _with_secrets(session: Session, parsed: EnsembleParseResult) -> EnsembleParseResult:
+def _add_missing_secret_errors(session: Session, parsed: EnsembleParseResult) -> EnsembleParseResult:
     """Add an error for each secret that the site does not have. Without a site that answers, nothing is added."""
     allocations = parsed.ensemble.allocations if parsed.ensemble else {}
-    found = {f"allocations.{name}": list_allocation_secrets(spec) for name, spec in allocations.items()}
-    named = {path: sorted(names) for path, names in found.items() if names}
-    if not named:
+    secrets_by_path = {
+        f"allocations.{name}": list_allocation_secrets(spec) for name, spec in allocations.items()
+    }
+    referenced = {path: sorted(names) for path, names in secrets_by_path.items() if names}
+    if not referenced:
         return parsed
     missing = []
-    with if_answered(session.output, "the secrets were not checked"):
-        missing = session.call("/dms/node/deployment/secret/check", {"Named": named})["Missing"]
-    errors = tuple(Problem(one["path"], 0, 0, one["message"], one["hint"]) for one in missing)
+    with warn_on_refusal(session.output, "the secrets were not checked"):
+        missing = session.call("/dms/node/deployment/secret/check", {"Named": referenced})["Missing"]
+    errors = tuple(Problem(problem["path"], 0, 0, problem["message"], problem["hint"]) for problem in missing)
     return replace(parsed, ensemble=None, errors=errors) if errors else parsed
 
 
-def _people(out: Output, file: str, parsed: EnsembleParseResult) -> None:
-    for word, problems in (("error", parsed.all_errors), ("warning", parsed.all_warnings)):
+def _print_validation_result(out: Output, file: str, parsed: EnsembleParseResult) -> None:
+    for severity, problems in (("error", parsed.all_errors), ("warning", parsed.all_warnings)):
         for problem in problems:
-            out.line(problem_line(file, word, problem))
+            out.print_line(format_problem_line(file, severity, problem))
     if parsed.ensemble is None or parsed.all_errors:
-        out.line(
+        out.print_line(
             f"{file}: invalid, {len(parsed.all_errors)} error{'s' if len(parsed.all_errors) != 1 else ''}"
         )
     else:
         count = len(parsed.ensemble.allocations)
-        out.line(f"{file}: valid, {count} allocation{'s' if count != 1 else ''}")
+        out.print_line(f"{file}: valid, {count} allocation{'s' if count != 1 else ''}")

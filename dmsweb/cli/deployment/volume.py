@@ -10,60 +10,68 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.output import Output, moment, table
-from dmsweb.cli.common.session import Session, about, verb, verbs
-from dmsweb.cli.common.simple import Cells, lists, says
-from dmsweb.cli.deployment.image import size
-from dmsweb.cli.deployment.waiting import rest
+from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
+from dmsweb.cli.common.output import Output, build_table, format_timestamp
+from dmsweb.cli.common.session import Session, build_node_request, cli_command, create_command_group
+from dmsweb.cli.deployment.image import format_mebibytes
+from dmsweb.cli.deployment.waiting import sleep_before_next_poll
 
-volume = verbs(
+volume = create_command_group(
     "volume",
     help="Fill, sync, copy, back up, publish or delete volumes. A named volume stays until somebody deletes it.",
 )
 
 
-def _content(item: answers.VolumeItem) -> str:
+def _format_volume_size(item: answers.VolumeItem) -> str:
     if item.get("Missing"):
         return "files gone"
-    return "unknown" if item.get("Site") and not item.get("MeasuredAt") else size(item["UsedBytes"])
+    return (
+        "unknown" if item.get("Site") and not item.get("MeasuredAt") else format_mebibytes(item["UsedBytes"])
+    )
 
 
-def _owner(item: answers.VolumeItem) -> str:
+def _format_owner(item: answers.VolumeItem) -> str:
     return (item["OwnerName"] or "unknown") + (" (and others)" if item.get("Disputed") else "")
 
 
-def _others(item: answers.VolumeItem) -> list[str]:
+def _describe_hidden_mounts(item: answers.VolumeItem) -> list[str]:
     count = item.get("Others", 0)
     return [f"{count} other{'s' if count > 1 else ''}"] if count else []
 
 
-def _row(item: answers.VolumeItem) -> list[str]:
+def _build_volume_row(item: answers.VolumeItem) -> list[str]:
     marks = (" (unnamed)" if item.get("Unnamed") else "") + (
         " (being copied)" if item.get("HalfMade") else ""
     )
-    users = [*(name[:8] + name[64:] for name in item["MountedBy"]), *item.get("Later", ()), *_others(item)]
-    cells = [item["Name"] + marks, _content(item), item["Node"], _owner(item), item["Team"]]
+    users = [
+        *(name[:8] + name[64:] for name in item["MountedBy"]),
+        *item.get("Later", ()),
+        *_describe_hidden_mounts(item),
+    ]
+    cells = [item["Name"] + marks, _format_volume_size(item), item["Node"], _format_owner(item), item["Team"]]
     return [*cells, ", ".join(users) or "-", str(item.get("ID", ""))]
 
 
-@verb(
+@cli_command(
     "list",
     help="List volumes, the largest first, with their owners and the allocations that mount them.",
     group=volume,
 )
 @click.option("--node", default="", metavar="NAME", help="Only volumes on this node.")
-@says("/dms/node/volume/list", Node="node")
+@call_and_print("/dms/node/volume/list", Node="node")
 def listing(out: Output, answer: answers.VolumeListResponse) -> None:
-    rows = [_row(item) for item in answer["Volumes"]]
+    rows = [_build_volume_row(item) for item in answer["Volumes"]]
     if not rows:
-        out.line(f"no volumes; one begins when a deployment mounts it: {DMS} run -v NAME:/data IMAGE")
+        out.print_line(f"no volumes; one begins when a deployment mounts it: {DMS} run -v NAME:/data IMAGE")
         return
-    out.table(table(["volume", "size", "node", "owner", "team", "mounted by", "id"], rows))
+    out.print_table(build_table(["volume", "size", "node", "owner", "team", "mounted by", "id"], rows))
     count = answer["Total"]
-    out.line(f"{count} volume{'s use' if count != 1 else ' uses'} {size(answer['UsedBytes'])}")
+    out.print_line(
+        f"{count} volume{'s use' if count != 1 else ' uses'} {format_mebibytes(answer['UsedBytes'])}"
+    )
 
 
-_NUMBER = click.option(
+_ID_OPTION = click.option(
     "--id",
     "number",
     type=click.IntRange(1),
@@ -71,15 +79,15 @@ _NUMBER = click.option(
 )
 
 
-def named(name: str, number: int | None, **more: str) -> dict[str, object]:
+def build_volume_selector(name: str, number: int | None, **more: str) -> dict[str, object]:
     """Return the members that choose a volume. Empty ones are left out, so that earlier releases accept the rest."""
     return {key: value for key, value in {"Name": name, "ID": number, **more}.items() if value}
 
 
-def which(function: Callable[..., None]) -> Callable[..., None]:
+def volume_selector_options(function: Callable[..., None]) -> Callable[..., None]:
     """Add the argument and the options that choose one volume."""
     for option in (
-        _NUMBER,
+        _ID_OPTION,
         click.option(
             "--owner",
             default="",
@@ -98,65 +106,68 @@ def which(function: Callable[..., None]) -> Callable[..., None]:
     return function
 
 
-@verb("show", help="Show a volume: its size, last use, quota, and what mounts it.", group=volume)
-@which
+@cli_command("show", help="Show a volume: its size, last use, quota, and what mounts it.", group=volume)
+@volume_selector_options
 def show(session: Session, name: str, node: str, owner: str, number: int | None) -> None:
-    payload = named(name, number, Owner=owner)
-    answer = session.call("/dms/node/volume/info", about(node, payload))
+    payload = build_volume_selector(name, number, Owner=owner)
+    response = session.call("/dms/node/volume/info", build_node_request(node, payload))
 
-    def people(out: Output) -> None:
-        quota = answer.get("QuotaBytes")
-        limit = "no limit" if quota is None else f"of {size(quota)}"
+    def render(out: Output) -> None:
+        quota = response.get("QuotaBytes")
+        limit = "no limit" if quota is None else f"of {format_mebibytes(quota)}"
         rows = [
-            ("volume", answer["Name"]),
-            ("node", answer["Node"]),
-            ("owner", _owner(answer)),
-            ("team", answer["Team"] or "-"),
-            ("size", _content(answer)),
-            ("last use", moment(answer.get("MountedAt") or "-")),
-            ("created", moment(answer["CreatedAt"])),
-            ("owner's disk quota", f"{size(answer['QuotaUsedBytes'])}, {limit}".replace(", of", " of")),
+            ("volume", response["Name"]),
+            ("node", response["Node"]),
+            ("owner", _format_owner(response)),
+            ("team", response["Team"] or "-"),
+            ("size", _format_volume_size(response)),
+            ("last use", format_timestamp(response.get("MountedAt") or "-")),
+            ("created", format_timestamp(response["CreatedAt"])),
+            (
+                "owner's disk quota",
+                f"{format_mebibytes(response['QuotaUsedBytes'])}, {limit}".replace(", of", " of"),
+            ),
         ]
-        if unnamed := answer.get("Unnamed"):
+        if unnamed := response.get("Unnamed"):
             goes = f"goes with the last deployment called {unnamed['Deployment']}"
             rows.insert(1, ("unnamed", f"{unnamed['Path']} of {unnamed['Allocation']}; {goes}"))
-        rows += [("mounted by", f"{text} that you may not see") for text in _others(answer)]
-        rows += [("later mounted by", text) for text in answer.get("Later", ())]
+        rows += [("mounted by", f"{text} that you may not see") for text in _describe_hidden_mounts(response)]
+        rows += [("later mounted by", text) for text in response.get("Later", ())]
         for title, text in rows:
-            out.line(f"{title + ':':20} {text}")
-        if not answer["Mounts"]:
-            if not answer.get("Others"):
-                out.line("no unfinished deployment mounts it")
+            out.print_line(f"{title + ':':20} {text}")
+        if not response["Mounts"]:
+            if not response.get("Others"):
+                out.print_line("no unfinished deployment mounts it")
             return
-        out.line()
+        out.print_line()
         mounts = [
             [
                 item["Allocation"][:8] + item["Allocation"][64:] + (" (waits)" if item.get("Waits") else ""),
                 item["Destination"] + (" (read-only)" if item["ReadOnly"] else ""),
-                size(item["WrittenBytes"]),
-                size(item["LimitBytes"]) if item["LimitBytes"] else "the node's offer",
+                format_mebibytes(item["WrittenBytes"]),
+                format_mebibytes(item["LimitBytes"]) if item["LimitBytes"] else "the node's offer",
             ]
-            for item in answer["Mounts"]
+            for item in response["Mounts"]
         ]
-        out.table(table(["mounted by", "at", "written here", "its disk limit"], mounts))
+        out.print_table(build_table(["mounted by", "at", "written here", "its disk limit"], mounts))
 
-    session.show(answer, people)
+    session.show(response, render)
 
 
-@verb(
+@cli_command(
     "delete",
     help="Delete a volume with all its files; refused while an allocation mounts it.",
     group=volume,
 )
-@which
+@volume_selector_options
 def delete(session: Session, name: str, node: str, owner: str, number: int | None) -> None:
-    payload = named(name, number, Owner=owner)
-    answer = session.call("/dms/node/volume/delete", about(node, payload))
-    text = f"{name} on {answer['Node']} is deleted; {size(answer['UsedBytes'])} will be free in a moment"
-    session.show(answer, text)
+    payload = build_volume_selector(name, number, Owner=owner)
+    response = session.call("/dms/node/volume/delete", build_node_request(node, payload))
+    text = f"{name} on {response['Node']} is deleted; {format_mebibytes(response['UsedBytes'])} will be free in a moment"
+    session.show(response, text)
 
 
-@verb(
+@cli_command(
     "assign",
     help="Say whose volume on another site this is, if several people used it or its owner is unknown.",
     group=volume,
@@ -165,19 +176,22 @@ def delete(session: Session, name: str, node: str, owner: str, number: int | Non
 @click.option("--to", required=True, metavar="PERSON", help="This person gets it; the others begin anew.")
 @click.option("--node", default="", metavar="NAME", help="Node of the volume.")
 @click.option("--as", "new_name", default="", metavar="NAME", help="Its name from now on.")
-@_NUMBER
+@_ID_OPTION
 def assign(session: Session, name: str, to: str, node: str, new_name: str, number: int | None) -> None:
-    answer = session.call("/dms/node/volume/assign", about(node, named(name, number, To=to, As=new_name)))
-    text = f"{answer['Name']} on {answer['Node']} belongs to {answer['OwnerName']}"
-    session.show(answer, text)
+    response = session.call(
+        "/dms/node/volume/assign",
+        build_node_request(node, build_volume_selector(name, number, To=to, As=new_name)),
+    )
+    text = f"{response['Name']} on {response['Node']} belongs to {response['OwnerName']}"
+    session.show(response, text)
 
 
-@verb(
+@cli_command(
     "copy",
     help="Copy a volume to a node of any site, or under another name. The copy finishes once nothing writes to it.",
     group=volume,
 )
-@which
+@volume_selector_options
 @click.option(
     "--to", default="", metavar="MACHINE", help="A node or another site; default: the volume's node."
 )
@@ -197,54 +211,63 @@ def copy(
     **new: str,
 ) -> None:
     """Invoke /dms/node/volume/copy, then read the progress with /dms/node/volume/copy/list."""
-    payload = named(name, number, Owner=owner, To=new["to"], As=new["new_name"]) | {"Replace": replace}
-    item = session.call("/dms/node/volume/copy", about(node, payload))
+    payload = build_volume_selector(name, number, Owner=owner, To=new["to"], As=new["new_name"]) | {
+        "Replace": replace
+    }
+    item = session.call("/dms/node/volume/copy", build_node_request(node, payload))
     if wait:
-        item = copied(session, item)
+        item = wait_for_volume_copy(session, item)
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         what = (
             f"{item['Source']} on {item['SourceNode']} is {'' if wait else 'being '}copied to {item['Name']}"
         )
-        more = f"{size(item['SentBytes'])} sent" if wait else f"{DMS} volume copies shows copy {item['ID']}"
-        out.line(f"{what} on {item['Node']}; {more}")
+        more = (
+            f"{format_mebibytes(item['SentBytes'])} sent"
+            if wait
+            else f"{DMS} volume copies shows copy {item['ID']}"
+        )
+        out.print_line(f"{what} on {item['Node']}; {more}")
         if item["LeftOut"]:
-            out.line(f"left out: {item['LeftOut']}")
+            out.print_line(f"left out: {item['LeftOut']}")
         if item["Name"] == item["Source"]:
-            out.line(
+            out.print_line(
                 f"deployments stay with the volume that they used last; the copy serves one that names "
                 f"`peer: {item['Peer']}`, and all once the volume on {item['SourceNode']} is deleted"
             )
 
-    session.show(item, people)
+    session.show(item, render)
 
 
-def _progress(item: answers.CopyItem) -> str:
-    return f"{item['State'].replace('_', ' ')}, {size(item['SentBytes'])} sent of {size(item['TotalBytes'])}"
+def _format_copy_progress(item: answers.CopyItem) -> str:
+    return f"{item['State'].replace('_', ' ')}, {format_mebibytes(item['SentBytes'])} sent of {format_mebibytes(item['TotalBytes'])}"
 
 
-def copied(session: Session, item: answers.CopyItem) -> answers.CopyItem:
+def wait_for_volume_copy(session: Session, volume_copy: answers.CopyItem) -> answers.CopyItem:
     """Print the progress of a copy until it is whole, and return it. Raise Refusal if it ends otherwise."""
-    told, began = "", time.monotonic()
-    while item["State"] != "done":
-        if item["State"] in ("failed", "cancelled"):
-            text = f"copy {item['ID']} " + (
-                f"has failed: {item['Reason']}" if item["Reason"] else "was cancelled"
+    last_line, started_at = "", time.monotonic()
+    while volume_copy["State"] != "done":
+        if volume_copy["State"] in ("failed", "cancelled"):
+            text = f"copy {volume_copy['ID']} " + (
+                f"has failed: {volume_copy['Reason']}" if volume_copy["Reason"] else "was cancelled"
             )
-            raise Refusal(f"copy_{item['State']}", text, status=409)
-        if (line := _progress(item) + (f": {item['Reason']}" if item["Reason"] else "")) != told:
-            session.output.log(told := line)
-        rest(began)
-        (item,) = session.call("/dms/node/volume/copy/list", {"ID": item["ID"]})["Copies"]
-    return item
+            raise Refusal(f"copy_{volume_copy['State']}", text, status=409)
+        if (
+            line := _format_copy_progress(volume_copy)
+            + (f": {volume_copy['Reason']}" if volume_copy["Reason"] else "")
+        ) != last_line:
+            session.output.log(last_line := line)
+        sleep_before_next_poll(started_at)
+        (volume_copy,) = session.call("/dms/node/volume/copy/list", {"ID": volume_copy["ID"]})["Copies"]
+    return volume_copy
 
 
-@verb(
+@cli_command(
     "copies",
     help="List the newest copies of volumes, also moves and restores, with their progress.",
     group=volume,
 )
-@lists(
+@call_and_print_table(
     "/dms/node/volume/copy/list", "Copies", empty=f"no copies; begin one: {DMS} volume copy NAME --to MACHINE"
 )
 def copies(item: answers.CopyItem) -> Cells:
@@ -254,13 +277,13 @@ def copies(item: answers.CopyItem) -> Cells:
         "id": str(item["ID"]),
         "volume": f"{item['Source']} on {item['SourceNode']}" if item["Source"] else gone,
         "copy": f"{file}{item['Name']} on {item['Node']}" + (" (move)" if item["Moves"] else ""),
-        "state": _progress(item),
+        "state": _format_copy_progress(item),
         "note": item["Reason"] or (item["LeftOut"] and f"left out: {item['LeftOut']}"),
     }
 
 
-@verb("cancel", help="End the copying of a volume, and delete what has arrived.", group=volume)
+@cli_command("cancel", help="End the copying of a volume, and delete what has arrived.", group=volume)
 @click.argument("number", type=click.IntRange(1))
-@says("/dms/node/volume/copy/cancel", ID="number")
+@call_and_print("/dms/node/volume/copy/cancel", ID="number")
 def cancel(answer: answers.CopyItem, number: int) -> str:
     return f"copy {number} to {answer['Name']} on {answer['Node']}: {answer['State']}"

@@ -10,22 +10,42 @@ import click
 
 from capabilities.rules.product import DMS
 from dmsweb.cli.change.scale import scale
-from dmsweb.cli.common.command_line import MARK, WithCommand, invoke, split_of, verb_named
-from dmsweb.cli.common.session import HELP_OPTIONS, Session, Verbs, apply, common_options, verb
+from dmsweb.cli.common.command_line import (
+    END_OF_OPTIONS,
+    PassthroughCommand,
+    get_root_command,
+    get_split_arguments,
+    invoke_command,
+)
+from dmsweb.cli.common.session import (
+    HELP_OPTIONS,
+    DmsGroup,
+    Session,
+    apply_global_options,
+    cli_command,
+    common_options,
+)
 from dmsweb.cli.deployment.control import grace_option, restart, start, stop
 from dmsweb.cli.deployment.execute import execute
 from dmsweb.cli.deployment.overview import ls
-from dmsweb.cli.deployment.project import PROJECT, Project, meant, typed_project
-from dmsweb.cli.deployment.services import copies_of, ps
-from dmsweb.cli.familiar.deployed import Deployed
-from dmsweb.cli.familiar.looking import config, port, top
+from dmsweb.cli.deployment.project import (
+    PROJECT,
+    ProjectOptions,
+    get_project_options,
+    resolve_deployment_name,
+)
+from dmsweb.cli.deployment.services import ps, resolve_replica_names
+from dmsweb.cli.familiar.deployed_project import DeployedProject
+from dmsweb.cli.familiar.inspection import config, port, top
 from dmsweb.cli.familiar.up import up
 from dmsweb.cli.familiar.verbs import version
 from dmsweb.cli.log.logs import logs
-from dmsweb.cli.run.docker_ways import RunCommand
+from dmsweb.cli.run.docker_syntax import RunCommand
 
 
-@click.group("compose", cls=Verbs, help="Run the compose project of this folder with the verbs of Compose.")
+@click.group(
+    "compose", cls=DmsGroup, help="Run the compose project of this folder with the verbs of Compose."
+)
 @click.option("--file", "-f", "files", multiple=True, help="Compose file; default: that of this folder.")
 @click.option("--project-name", "-p", "name", default="", help="Name of the deployment, and of its volumes.")
 @click.option("--profile", "profiles", multiple=True, help="Include this profile; * for all.")
@@ -50,16 +70,18 @@ def compose(
 ) -> None:
     """Make the project the deployment of the verb that follows."""
     session = ctx.ensure_object(Session)
-    apply(session, options)
-    ctx.meta[PROJECT] = project = Project(files, name, profiles, env_files, directory)
-    session.project = cache(lambda: project.called(session))
+    apply_global_options(session, options)
+    ctx.meta[PROJECT] = project = ProjectOptions(files, name, profiles, env_files, directory)
+    session.project = cache(lambda: project.resolve_name(session))
 
 
 for _same in (up, ps, ls, logs, execute, stop, start, restart, scale, port, top, config, version):
     compose.add_command(_same)
 
 
-@verb("down", help="Stop the project and delete its deployment. Its named volumes stay.", group=compose)
+@cli_command(
+    "down", help="Stop the project and delete its deployment. Its named volumes stay.", group=compose
+)
 @click.option(
     "--volumes", "-v", is_flag=True, help="Also delete its volumes, except those of the project's folders."
 )
@@ -67,30 +89,32 @@ for _same in (up, ps, ls, logs, execute, stop, start, restart, scale, port, top,
 @grace_option
 def down(session: Session, volumes: bool, grace: float | None) -> None:
     """Run `delete --stop`."""
-    invoke("delete", ["--stop", *["--volumes"] * volumes, *([] if grace is None else [f"--grace={grace}"])])
+    invoke_command(
+        "delete", ["--stop", *["--volumes"] * volumes, *([] if grace is None else [f"--grace={grace}"])]
+    )
 
 
-@verb("kill", help="Stop the project or some of its services at once.", group=compose)
+@cli_command("kill", help="Stop the project or some of its services at once.", group=compose)
 @click.argument("services", nargs=-1)
 def kill(session: Session, services: tuple[str, ...]) -> None:
     """Run `stop` without a grace period."""
-    invoke("stop", ["--grace=0", *services])
+    invoke_command("stop", ["--grace=0", *services])
 
 
-@verb("cp", help="Copy files from or to a service: SERVICE:/path on one side.", group=compose)
+@cli_command("cp", help="Copy files from or to a service: SERVICE:/path on one side.", group=compose)
 @click.argument("source")
 @click.argument("target")
 def copy(session: Session, source: str, target: str) -> None:
     """Run `cp` with the first copy of the service."""
-    name = meant(session, "")
+    name = resolve_deployment_name(session, "")
 
-    def side(text: str) -> str:
+    def qualify_path(text: str) -> str:
         service, colon, path = text.partition(":")
         if not colon or text.startswith((".", "/")):
             return text
-        return f"{session.deployment(name)['id']}/{copies_of(session, name, [service])[0]}:{path}"
+        return f"{session.deployment(name)['id']}/{resolve_replica_names(session, name, [service])[0]}:{path}"
 
-    invoke("cp", [MARK, side(source), side(target)])
+    invoke_command("cp", [END_OF_OPTIONS, qualify_path(source), qualify_path(target)])
 
 
 class ServiceCommand(RunCommand):
@@ -98,12 +122,15 @@ class ServiceCommand(RunCommand):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Take only the service and --help."""
-        other = verb_named("run")
-        assert isinstance(other, WithCommand)
-        found = other.split(ctx, args, names=1)
-        asked = [word for word in found.options if word in HELP_OPTIONS]
-        rest = super().parse_args(ctx, [*asked, *found.names])
-        split_of(ctx).options, split_of(ctx).command = found.options, found.command
+        other = get_root_command("run")
+        assert isinstance(other, PassthroughCommand)
+        arguments = other.split(ctx, args, names=1)
+        help_options = [word for word in arguments.options if word in HELP_OPTIONS]
+        rest = super().parse_args(ctx, [*help_options, *arguments.names])
+        get_split_arguments(ctx).options, get_split_arguments(ctx).command = (
+            arguments.options,
+            arguments.command,
+        )
         return rest
 
 
@@ -116,12 +143,15 @@ class ServiceCommand(RunCommand):
 @click.pass_obj
 def run(session: Session, service: str) -> None:
     """Run `run --service`."""
-    project, found = typed_project(), split_of(click.get_current_context())
+    project, arguments = get_project_options(), get_split_arguments(click.get_current_context())
     if project.name and (
         project.files or project.env_files
     ):  # otherwise it reads no files, or they name the volumes
-        Deployed(session).adopt()
-    named = [f"--file={file}" for file in project.files] + (
+        DeployedProject(session).preserve_services_and_volumes()
+    project_options = [f"--file={file}" for file in project.files] + (
         [f"--deployment={project.name}"] if project.name else []
     )
-    invoke("run", [f"--service={service}", *named, *found.options, MARK, *found.command])
+    invoke_command(
+        "run",
+        [f"--service={service}", *project_options, *arguments.options, END_OF_OPTIONS, *arguments.command],
+    )

@@ -8,7 +8,7 @@ from difflib import get_close_matches
 from capabilities.rules.product import DMS
 
 # The verbs that have another name here.
-WORDS_OF_OTHER_TOOLS = {
+COMMAND_SYNONYMS = {
     **dict.fromkeys(("nodes", "node", "machine", "pool"), "machines"),
     **dict.fromkeys(("change", "update", "edit"), "apply"),
     **dict.fromkeys(("create", "submit"), "deploy"),
@@ -36,7 +36,7 @@ _LAYERS = f"{DMS} images lists the images with their sizes; docker on their mach
 _REGISTRY = f"{DMS} login is for sites; {DMS} registry login logs in at a registry of images"
 
 # The keys are a command without `dms`, with the verb or the option that it lacks.
-INSTEAD = {
+ALTERNATIVE_HINTS = {
     **dict.fromkeys(("build", "buildx", "commit", "image build", "compose build"), _BUILD),
     **dict.fromkeys(("push", "tag", "image push", "image tag", "compose push"), _PUSH),
     **dict.fromkeys(("network", "run --network", "run --net", "run --network-alias", "run --link"), _NETWORK),
@@ -58,11 +58,11 @@ INSTEAD = {
 }
 
 
-def no_verb(group: str, word: str, verbs: Iterable[str]) -> str:
+def describe_unknown_command(group: str, word: str, commands: Iterable[str]) -> str:
     """Return the message for a verb that a group lacks. `group` is empty for the command line itself."""
-    said = f"no verb {word!r}" + (f" in {group}" if group else "")
-    if instead := INSTEAD.get(f"{group} {word}".strip()):
-        return f"{said}; {instead}"
-    known = None if group else WORDS_OF_OTHER_TOOLS.get(word)
-    close = [known] if known else get_close_matches(word, list(verbs), n=1)
-    return f"{said}; did you mean {close[0]}?" if close else said
+    message = f"no verb {word!r}" + (f" in {group}" if group else "")
+    if instead := ALTERNATIVE_HINTS.get(f"{group} {word}".strip()):
+        return f"{message}; {instead}"
+    synonym = None if group else COMMAND_SYNONYMS.get(word)
+    close = [synonym] if synonym else get_close_matches(word, list(commands), n=1)
+    return f"{message}; did you mean {close[0]}?" if close else message

@@ -19,14 +19,14 @@ from deployments.spec.ensemble.text.editing import (
 from deployments.spec.ensemble.text.partial_update import include_dependencies, merge_selected_services
 from deployments.spec.translate.naming import derive_allocation_name
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.project import typed_project
-from dmsweb.cli.deployment.source import Source, text_of
-from dmsweb.cli.familiar.deployed import Deployed
+from dmsweb.cli.deployment.project import get_project_options
+from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
+from dmsweb.cli.familiar.deployed_project import DeployedProject
 from dmsweb.cli.files.uploads import Uploads
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class ServiceSelection:
     """The text of the next version, whose files are uploaded, and the services that shall run."""
 
     text: str
@@ -34,31 +34,37 @@ class Selection:
     services: set[str]
 
     @classmethod
-    def read(
+    def from_project(
         cls,
         session: Session,
-        deployed: Deployed,
-        named: Sequence[str],
-        copies: Mapping[str, int],
+        deployed: DeployedProject,
+        requested: Sequence[str],
+        replicas: Mapping[str, int],
         *,
         no_deps: bool,
     ) -> Self:
-        """Translate the project. With `named` services, the others stay as they are deployed."""
-        project, uploads = typed_project(), Uploads(site=session)
-        source = Source(project.files, project.profiles, project.env_files)
-        text, warnings = text_of(session, source, uploads, strict=False)
+        """Translate the project. With `requested` services, the others stay as they are deployed."""
+        project, uploads = get_project_options(), Uploads(site=session)
+        source = SourceOptions(project.files, project.profiles, project.env_files)
+        text, warnings = load_ensemble_text(session, source, uploads, strict=False)
         ensemble = parse_ensemble(text).require_ensemble()
-        whole = cls(text, warnings, {spec.service for spec in ensemble.allocations.values()})
-        counts = {whole.named([name]).pop(): count for name, count in copies.items()}
+        full_selection = cls(text, warnings, {spec.service for spec in ensemble.allocations.values()})
+        counts = {
+            full_selection.resolve_service_names([name]).pop(): count for name, count in replicas.items()
+        }
         text = set_yaml_values(
             text, {("allocations", name, "replicas"): count for name, count in counts.items()}
         )
-        services = whole.services - deployed.of_other_profiles
-        if named:
-            services = whole.named(named) if no_deps else include_dependencies(ensemble, whole.named(named))
+        services = full_selection.services - deployed.other_profile_services
+        if requested:
+            services = (
+                full_selection.resolve_service_names(requested)
+                if no_deps
+                else include_dependencies(ensemble, full_selection.resolve_service_names(requested))
+            )
             text = merge_selected_services(text, deployed.source, services)
         uploads.upload(session)
-        return replace(whole, text=text, services=services)
+        return replace(full_selection, text=text, services=services)
 
     def allow_exits(self, services: Collection[str]) -> str:
         """Return the text in which the exit of these services is a result, and does not roll the update back."""
@@ -73,14 +79,14 @@ class Selection:
                 policies[*root, "allocations", name, "update"] = (allocation.get("update") or {}) | policy
         return set_yaml_values(self.text, policies)
 
-    def named(self, services: Iterable[str]) -> set[str]:
+    def resolve_service_names(self, services: Iterable[str]) -> set[str]:
         """Return the names that services of the compose file have in the ensemble. Raise Refusal for another."""
-        found = set(map(derive_allocation_name, services))
-        for name in sorted(found - self.services):
+        names = set(map(derive_allocation_name, services))
+        for name in sorted(names - self.services):
             raise Refusal(
                 "no_such_service",
                 f"no such service: {name}",
                 status=404,
                 hint=suggest_close_match(name, self.services),
             )
-        return found
+        return names

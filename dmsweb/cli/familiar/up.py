@@ -12,21 +12,21 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
-from dmsweb.cli.accounts.price import agreed
-from dmsweb.cli.change.following import How, UpdateFailed
-from dmsweb.cli.change.scale import counts_of
-from dmsweb.cli.common.command_line import invoke
+from dmsweb.cli.accounts.price import accept_price_option
+from dmsweb.cli.change.scale import parse_replica_counts
+from dmsweb.cli.change.updates import ChangeOptions, UpdateFailedError
+from dmsweb.cli.common.command_line import invoke_command
 from dmsweb.cli.common.output import EXIT_FAILED
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import meant
-from dmsweb.cli.deployment.services import UNENDED, instances
-from dmsweb.cli.deployment.waiting import last_lines, rest
-from dmsweb.cli.familiar.deployed import Deployed
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.project import resolve_deployment_name
+from dmsweb.cli.deployment.services import UNENDED, fetch_instances
+from dmsweb.cli.deployment.waiting import print_failed_log_tails, sleep_before_next_poll
+from dmsweb.cli.familiar.deployed_project import DeployedProject
 
 WAIT_S = 900.0
 
 
-@verb(
+@cli_command(
     "up",
     help="Deploy the project, or change what differs, and wait until it is up. Then print its logs until Ctrl-C "
     "stops it. With SERVICES, only they and what they depend on change.",
@@ -58,7 +58,7 @@ WAIT_S = 900.0
     expose_value=False,
     help="Has no effect: changed images are always built, and dropped services end.",
 )
-@agreed
+@accept_price_option
 def up(
     session: Session,
     services: tuple[str, ...],
@@ -75,100 +75,120 @@ def up(
     """Apply the project, and start what that leaves ended. Without --detach, run `logs` and `stop`."""
     # They load the parser, which the other verbs of Compose do without.
     from deployments.spec.ensemble.parse import has_schedule
-    from dmsweb.cli.change.apply import apply_text
-    from dmsweb.cli.familiar.selection import Selection
+    from dmsweb.cli.change.apply import plan_and_apply_ensemble
+    from dmsweb.cli.familiar.selection import ServiceSelection
     from dmsweb.cli.run.one_off import start_and_wait
-    from dmsweb.cli.run.schedule import schedule_set
+    from dmsweb.cli.run.schedule import submit_schedule
 
     if detach and (judge or aborts):
         raise click.UsageError(
             "--detach does not wait for an end, so it excludes --exit-code-from and its like"
         )
-    name, deployed = meant(session, ""), Deployed(session)
-    deployed.tell_former_volumes(yes=yes or dry_run)
-    deployed.adopt(services)
-    chosen = Selection.read(session, deployed, services, counts_of(scales) if scales else {}, no_deps=no_deps)
-    if has_schedule(chosen.text):
-        schedule_set(
-            session, {"Ensemble": chosen.text, "Name": name, "Replace": True, "DryRun": dry_run}, yes=yes
+    name, deployed = resolve_deployment_name(session, ""), DeployedProject(session)
+    deployed.warn_about_legacy_volumes(yes=yes or dry_run)
+    deployed.preserve_services_and_volumes(services)
+    selection = ServiceSelection.from_project(
+        session, deployed, services, parse_replica_counts(scales) if scales else {}, no_deps=no_deps
+    )
+    if has_schedule(selection.text):
+        submit_schedule(
+            session, {"Ensemble": selection.text, "Name": name, "Replace": True, "DryRun": dry_run}, yes=yes
         )
         return
-    judges = chosen.named([judge]) if judge else chosen.services if aborts else set()
-    payload: dict[str, object] = {"Ensemble": chosen.allow_exits(judges), "Pull": pull == "always"}
+    exit_services = (
+        selection.resolve_service_names([judge]) if judge else selection.services if aborts else set()
+    )
+    payload: dict[str, object] = {"Ensemble": selection.allow_exits(exit_services), "Pull": pull == "always"}
     if force_recreate:
-        payload["Recreate"] = sorted(chosen.named(services) or chosen.services)
-    before = deployed.ended(chosen.services)
-    how = How(note="", canary=0, deadline=None, dry_run=dry_run, wait=True, timeout=WAIT_S, yes=yes)
+        payload["Recreate"] = sorted(selection.resolve_service_names(services) or selection.services)
+    before = deployed.fetch_ended_instances(selection.services)
+    options = ChangeOptions(
+        note="", canary=0, deadline=None, dry_run=dry_run, wait=True, timeout=WAIT_S, yes=yes
+    )
     try:
-        apply_text(session, name, payload, chosen.warnings, how)
-    except UpdateFailed:
+        plan_and_apply_ensemble(session, name, payload, selection.warnings, options)
+    except UpdateFailedError:
         raise  # any exit code would be that of the previous version
     except click.exceptions.Exit:
         # The end of a judging service is no failure of this verb, and a quick one ends before all is up.
-        if dry_run or not judges or _exit_code(session, name, judges) is None:
+        if dry_run or not exit_services or _find_first_exit_code(session, name, exit_services) is None:
             raise
     if before and (
-        ended := [key for key, run in deployed.ended(chosen.services).items() if before.get(key) == run]
+        ended := [
+            key
+            for key, run in deployed.fetch_ended_instances(selection.services).items()
+            if before.get(key) == run
+        ]
     ):
         document = start_and_wait(session, name, ended, yes=yes)
-        if not judges and (
+        if not exit_services and (
             document["status"] == "Failed" or "unwell" in document or document.get("timed_out")
         ):
-            last_lines(session, document)
+            print_failed_log_tails(session, document)
             raise Refusal(
                 "not_started", f"{', '.join(ended)} did not come up", hint=f"{DMS} show {name} says why"
             )
     if not detach:
-        _follow(session, name, sorted(chosen.named(services)), judges)
+        _follow_logs_then_stop(
+            session, name, sorted(selection.resolve_service_names(services)), exit_services
+        )
 
 
-def _follow(session: Session, name: str, shown: Sequence[str], judges: Collection[str]) -> None:
-    """Print the logs until Ctrl-C, or until one of the `judges` has ended; then stop the project."""
-    over = Event()
+def _follow_logs_then_stop(
+    session: Session, name: str, services: Sequence[str], exit_services: Collection[str]
+) -> None:
+    """Print the logs until Ctrl-C, or until one of the `exit_services` has ended; then stop the project."""
+    finished = Event()
 
     def end_logs_if_failed(done: Future[int]) -> None:
-        if done.exception() and not over.is_set():
+        if done.exception() and not finished.is_set():
             session.interrupted = True
 
-    with ThreadPoolExecutor(1) as beside:
-        verdict = beside.submit(_stop_after, session, name, judges, over) if judges else None
-        if verdict:
-            verdict.add_done_callback(end_logs_if_failed)
+    with ThreadPoolExecutor(1) as executor:
+        exit_code_future = (
+            executor.submit(_stop_when_service_exits, session, name, exit_services, finished)
+            if exit_services
+            else None
+        )
+        if exit_code_future:
+            exit_code_future.add_done_callback(end_logs_if_failed)
         try:
-            invoke("logs", ["--follow", *shown])
-            if verdict:
-                session.exit(verdict.result())
+            invoke_command("logs", ["--follow", *services])
+            if exit_code_future:
+                session.exit(exit_code_future.result())
         except KeyboardInterrupt:
             session.interrupted = False
-            if verdict and verdict.done() and (fault := verdict.exception()):
+            if exit_code_future and exit_code_future.done() and (error := exit_code_future.exception()):
                 session.output.log(f"{name} may still run")
-                raise fault from None
+                raise error from None
             session.output.log(f"stopping {name}; press Ctrl-C again to return without waiting")
-            invoke("stop", ["--wait", *shown])
+            invoke_command("stop", ["--wait", *services])
         finally:
-            over.set()
+            finished.set()
 
 
-def _stop_after(session: Session, name: str, judges: Collection[str], over: Event) -> int:
+def _stop_when_service_exits(session: Session, name: str, exit_services: Collection[str], over: Event) -> int:
     """Stop the project when one of the services has ended, and return its exit code."""
-    began = time.monotonic()
-    while (code := _exit_code(session, name, judges)) is None and not over.is_set():
-        rest(began)
+    started_at = time.monotonic()
+    while (code := _find_first_exit_code(session, name, exit_services)) is None and not over.is_set():
+        sleep_before_next_poll(started_at)
     try:
         session.call("/dms/node/deployment/shutdown", {"ID": name})
     except Refusal:
         if session.deployment(name)["status"] not in (*TERMINAL, "ShuttingDown"):  # else it ends by itself
             raise
     while session.deployment(name)["status"] not in TERMINAL and not over.is_set():
-        rest(began)
+        sleep_before_next_poll(started_at)
     return EXIT_FAILED if code is None else code
 
 
-def _exit_code(session: Session, name: str, services: Collection[str]) -> int | None:
+def _find_first_exit_code(session: Session, name: str, services: Collection[str]) -> int | None:
     """Return the exit code of the first of the services that has ended; None while all run."""
     document = session.deployment(name)
     rows = [
-        row for row in instances(session, document["id"]) if (row.get("copy_of") or row["name"]) in services
+        row
+        for row in fetch_instances(session, document["id"])
+        if (row.get("copy_of") or row["name"]) in services
     ]
     ended = sorted(
         (row for row in rows if row["status"] not in UNENDED), key=lambda row: row["ended_at"] or ""

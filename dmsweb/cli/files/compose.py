@@ -54,27 +54,33 @@ class ComposeFiles:
     ) -> ComposeFiles | None:
         """Complete the options of a verb as Compose does, from variables and the folder. None if there is no file."""
         env_files = tuple(env_files or filter(None, os.environ.get("COMPOSE_ENV_FILES", "").split(",")))
-        variables = _variables(env_files, directory or (project_of(files[0]) if files else Path.cwd()))
-        if not (found := tuple(files) or _found(variables, log, directory)):
+        variables = _load_variables(
+            env_files, directory or (get_project_folder(files[0]) if files else Path.cwd())
+        )
+        if not (paths := tuple(files) or _discover_compose_files(variables, log, directory)):
             return None
-        folder = directory or project_of(found[0])
+        folder = directory or get_project_folder(paths[0])
         if not (files or env_files or directory) and (Path.cwd() / DOTENV).is_file() and folder != Path.cwd():
             # The variables of this folder come before those beside the file.
-            env_files = tuple(str(one / DOTENV) for one in (folder, Path.cwd()) if (one / DOTENV).is_file())
-        named = profiles or variables.get("COMPOSE_PROFILES", "").split(",")
-        return cls(found, frozenset(one.strip() for one in named) - {""}, env_files, folder)
+            env_files = tuple(
+                str(candidate / DOTENV)
+                for candidate in (folder, Path.cwd())
+                if (candidate / DOTENV).is_file()
+            )
+        profile_names = profiles or variables.get("COMPOSE_PROFILES", "").split(",")
+        return cls(paths, frozenset(profile.strip() for profile in profile_names) - {""}, env_files, folder)
 
-    def outline(self) -> ProjectOutline | None:
+    def read_outline(self) -> ProjectOutline | None:
         """Return the project's name and services, which takes less time than its translation."""
         return read_project_outline(
             [(name, read_compose(name)) for name in self.files],
             project=self.folder.name,
-            variables=_variables(self.env_files, self.folder),
-            contents=contents(self.folder),
+            variables=_load_variables(self.env_files, self.folder),
+            contents=make_bytes_reader(self.folder),
             profiles=self.profiles,
         )
 
-    def translation(
+    def translate(
         self,
         *,
         services: Sequence[str] = (),
@@ -83,11 +89,11 @@ class ComposeFiles:
         numbers: Numbers = NUMBERS,
         uploads: Uploads | None = None,
     ) -> Translation:
-        """Return the ensemble, with these `services` whatever their profiles are. See `converted` for the rest."""
-        return converted(
+        """Return the ensemble, with these `services` whatever their profiles are. See `translate_compose_files` for the rest."""
+        return translate_compose_files(
             self.files,
             self.folder,
-            profiles=[*self.profiles, *(SERVICE_PROFILE_PREFIX + one for one in services if one)],
+            profiles=[*self.profiles, *(SERVICE_PROFILE_PREFIX + service for service in services if service)],
             env_files=self.env_files,
             name=name,
             content=content,
@@ -96,35 +102,35 @@ class ComposeFiles:
         )
 
 
-def _variables(env_files: Sequence[str], folder: Path) -> Mapping[str, str]:
+def _load_variables(env_files: Sequence[str], folder: Path) -> Mapping[str, str]:
     """Return the caller's variables, and those of these files or else of the `.env` in `folder`."""
     if not env_files and (folder / DOTENV).is_file():
         env_files = (str(folder / DOTENV),)
     return load_variables_quietly([(name, read_compose(name)) for name in env_files], os.environ)
 
 
-def _found(
+def _discover_compose_files(
     variables: Mapping[str, str], log: Callable[[str], None], directory: Path | None
 ) -> tuple[str, ...]:
     """Return COMPOSE_FILE, or the compose file in this folder or the nearest one above, with its override."""
-    if listed := variables.get("COMPOSE_FILE"):
-        return tuple(listed.split(variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep))
+    if configured := variables.get("COMPOSE_FILE"):
+        return tuple(configured.split(variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep))
     for folder in (directory, *directory.parents) if directory else (Path(), *Path.cwd().parents):
-        there = [str(folder / name) for name in NAMES if (folder / name).is_file()]
-        if there:
-            if len(there) > 1:
-                log(f"{there[0]} is used, not {', '.join(there[1:])}")
-            others = [str(folder / name) for name in OVERRIDES if (folder / name).is_file()]
-            return (there[0], *others[:1])
+        existing = [str(folder / name) for name in NAMES if (folder / name).is_file()]
+        if existing:
+            if len(existing) > 1:
+                log(f"{existing[0]} is used, not {', '.join(existing[1:])}")
+            overrides = [str(folder / name) for name in OVERRIDES if (folder / name).is_file()]
+            return (existing[0], *overrides[:1])
     return ()
 
 
-def project_of(file: str) -> Path:
+def get_project_folder(file: str) -> Path:
     """Return the folder in which the relative paths of a compose file begin."""
     return Path.cwd() if file == STREAM else Path(file).resolve().parent
 
 
-def converted(
+def translate_compose_files(
     files: Sequence[str],
     folder: Path,
     *,
@@ -147,9 +153,9 @@ def converted(
         project="" if files[0] == STREAM else folder.name,
         environ={**os.environ, NAME_VARIABLE: name} if name else os.environ,
         dotenv=[(file, read_compose(file)) for file in env_files] if env_files else None,
-        files=reader(folder),
-        contents=contents(folder),
-        folders=lister(folder),
+        files=make_text_reader(folder),
+        contents=make_bytes_reader(folder),
+        folders=make_folder_lister(folder),
         beside=uploads,
         profiles=frozenset(profiles),
         numbers=numbers,
@@ -173,34 +179,34 @@ def read_compose(file: str) -> bytes:
         ) from None
 
 
-def lister(folder: Path) -> FolderLister:
+def make_folder_lister(folder: Path) -> FolderLister:
     """Return a function that lists the files below a folder relative to `folder`, if they are few."""
 
-    def inside(name: str) -> Sequence[str]:
+    def list_files(name: str) -> Sequence[str]:
         root = folder / Path(name).expanduser()
         paths = list(islice(root.rglob("*"), FILES_MAX + 1)) if root.is_dir() else []
         if len(paths) > FILES_MAX:
             return ()
         return sorted(str(path.relative_to(root)) for path in paths if path.is_file())
 
-    return inside
+    return list_files
 
 
-def reader(folder: Path) -> TextFileReader:
+def make_text_reader(folder: Path) -> TextFileReader:
     """Return a function that reads text files relative to `folder`, up to the size limit of an ensemble."""
-    read = contents(folder)
+    read = make_bytes_reader(folder)
 
-    def text(name: str) -> str | None:
+    def read_text(name: str) -> str | None:
         try:
             data = read(name)
             return None if data is None or len(data) > NUMBERS.ensemble_max_bytes else data.decode("utf-8")
         except (Refusal, UnicodeDecodeError):
             return None  # the file travels in parts, or the translation says that it cannot
 
-    return text
+    return read_text
 
 
-def contents(folder: Path) -> Callable[[str], bytes | None]:
+def make_bytes_reader(folder: Path) -> Callable[[str], bytes | None]:
     """Return a function that reads files relative to `folder`, as `read_compose` does; None for a missing one."""
 
     def read(name: str) -> bytes | None:

@@ -17,14 +17,14 @@ FETCH_S = 600.0
 
 
 @dataclass(frozen=True, slots=True)
-class Fetched:
+class FetchedRepository:
     """The files of a repository on the site."""
 
     digest: str
     size: int
 
 
-class Folder(click.Path):
+class FolderOrRepository(click.Path):
     """The value of an option: an existing folder, or the address of a repository."""
 
     def __init__(self) -> None:
@@ -39,19 +39,21 @@ class Folder(click.Path):
         )
 
 
-def fetch(session: Session, address: str, dockerfile: str | None = None) -> Fetched:
+def fetch_repository_on_site(
+    session: Session, address: str, dockerfile: str | None = None
+) -> FetchedRepository:
     """Let the site fetch the files of a repository, or those for a Dockerfile, and say which commit they are."""
-    asked = {"Address": address} | ({} if dockerfile is None else {"Dockerfile": dockerfile})
+    request = {"Address": address} | ({} if dockerfile is None else {"Dockerfile": dockerfile})
     try:
-        answer = session.call("/dms/node/deployment/files/git", asked, timeout_s=FETCH_S)
+        response = session.call("/dms/node/deployment/files/git", request, timeout_s=FETCH_S)
     except Refusal as refusal:
         if dockerfile is None or refusal.code != "invalid_request" or "Dockerfile" not in refusal.detail:
             raise
         session.output.log(
             f"warning: {address}: the site's release does not apply its .dockerignore; 0.3.0 does"
         )
-        return fetch(session, address)
-    session.output.log(f"{address} is at commit {answer['Commit'][:12]}")
-    for text in answer["LeftOut"]:
+        return fetch_repository_on_site(session, address)
+    session.output.log(f"{address} is at commit {response['Commit'][:12]}")
+    for text in response["LeftOut"]:
         session.output.log(f"{address}: left out: {text}")
-    return Fetched(answer["Bundle"], answer["Bytes"])
+    return FetchedRepository(response["Bundle"], response["Bytes"])

@@ -22,8 +22,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.archives import open_chunk_stream
 from deployments.spec.formats.entries import describe_link_escape
 from deployments.spec.formats.results import AttemptResults
-from dmsweb.cli.common.patience import patiently
-from dmsweb.cli.common.progress import Progress
+from dmsweb.cli.common.progress import TransferProgress
+from dmsweb.cli.common.retry import retry_while_unreachable
 from dmsweb.cli.common.session import Session
 from workers.storage.browse.packer import NO_CONTENT
 from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, NS, FileOperationError, Tree, format_file_name
@@ -34,13 +34,13 @@ FROM_WORKLOAD = UnpackOptions(bars_link=describe_link_escape, spares_disk=True)
 PAUSE_S = 0.5
 
 
-def machine() -> Tree:
+def open_local_root() -> Tree:
     """Return the files of this machine."""
     return Tree(os.open("/", FOLDER))
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class ResultMapping:
     """A file or folder of the allocation, and the place that it gets here. `chosen`: the caller has named the place."""
 
     path: str
@@ -55,94 +55,102 @@ class Wanted:
         same = path.rpartition("/")[2] if path.startswith("/") else path
         return cls(path, Path(here or same).expanduser(), bool(here))
 
-    def place(self) -> Path:
+    def resolve_destination(self) -> Path:
         """Return the place without links. Raise Refusal if one leads away from the caller's folder unasked."""
-        found = Path(os.path.realpath(self.here))
+        real_path = Path(os.path.realpath(self.here))
         plain = Path(os.path.abspath(self.here))  # noqa: PTH100 - resolve() follows links
-        if not self.chosen and found != plain and not found.is_relative_to(Path.cwd()):
+        if not self.chosen and real_path != plain and not real_path.is_relative_to(Path.cwd()):
             raise Refusal(
                 "link_in_the_way",
-                f"{self.here} leads through a link to {format_file_name(str(found))}",
+                f"{self.here} leads through a link to {format_file_name(str(real_path))}",
                 hint=f"remove the link, or name the place: --results {self.path}:PLACE",
             )
-        return found
+        return real_path
 
 
-class Results:
+class ResultsDownloader:
     """The results of one run. It is made before the run, and notes which files lie at their places then.
 
     A file that somebody changes or adds there meanwhile may be the only copy of their work, so it is not replaced.
     """
 
-    def __init__(self, session: Session, wanted: Sequence[Wanted]) -> None:
-        self._wanted = wanted
+    def __init__(self, session: Session, mappings: Sequence[ResultMapping]) -> None:
+        self._mappings = mappings
         # The site has something that this machine has not got.
-        self._stayed = False
+        self._left_on_site = False
         self._session = session
         self._problems: list[str] = []
-        self._before = {_version(name, status) for one in wanted for name, status in _files(one.place())}
+        self._before = {
+            _fingerprint_file(name, status)
+            for mapping in mappings
+            for name, status in _iter_file_stats(mapping.resolve_destination())
+        }
         self._untouched = {(name, size, changed // NS) for name, _, size, changed in self._before}
 
-    def bring(self, deployment: str, allocation: str) -> bool:
+    def download(self, deployment: str, allocation: str) -> bool:
         """Unpack the results of an ended allocation. Return whether all have come; the others are named."""
-        for one in self._wanted:
+        for mapping in self._mappings:
             try:
-                patiently(partial(self._bring, allocation, one, deployment[:8]))
-            except (Refusal, FileOperationError, OSError) as fault:
-                said = fault.detail if isinstance(fault, Refusal) else str(fault)
-                self._problems.append(f"{one.path} did not come back: {said}")
-                self._stayed |= not isinstance(fault, Refusal) or fault.code != "no_results"
+                retry_while_unreachable(partial(self._download_path, allocation, mapping, deployment[:8]))
+            except (Refusal, FileOperationError, OSError) as error:
+                detail = error.detail if isinstance(error, Refusal) else str(error)
+                self._problems.append(f"{mapping.path} did not come back: {detail}")
+                self._left_on_site |= not isinstance(error, Refusal) or error.code != "no_results"
         # The timeline says what the node could not store.
         events = self._session.pages("/events/", allocation=allocation, kind="results")
         data = events[0]["data"] if events else {"places": (), "left_out": ()}
         left = AttemptResults(places=tuple(data["places"]), left_out=tuple(data["left_out"]))
         self._problems += left.left_out
         for text in dict.fromkeys(self._problems):
-            self._session.output.problem({"detail": text})
-        places = [*filter(None, left.places if self._stayed else ()), *left.retained_paths]
-        self._stayed |= bool(left.retained_paths)
+            self._session.output.print_problem({"detail": text})
+        places = [*filter(None, left.places if self._left_on_site else ()), *left.retained_paths]
+        self._left_on_site |= bool(left.retained_paths)
         for place in dict.fromkeys(places):
             self._session.output.log(
                 f"the site keeps them: {DMS} cp {shlex.quote(f'{deployment[:8]}:{place}')} PLACE"
             )
         return not self._problems
 
-    def settled(self) -> bool:
+    def confirm_saved(self) -> bool:
         """Say whether the site's copy may be deleted. Wait until the one here is on the disk."""
-        places = [str(one.here.absolute()) for one in self._wanted if one.here.exists()]
-        if places and not self._stayed:
+        places = [str(mapping.here.absolute()) for mapping in self._mappings if mapping.here.exists()]
+        if places and not self._left_on_site:
             with suppress(FileNotFoundError):  # a machine without `sync`
                 return not subprocess.run(["sync", "-f", *places], check=False).returncode
-        return not self._stayed
+        return not self._left_on_site
 
-    def _bring(self, allocation: str, one: Wanted, mark: str) -> None:
-        place = one.place()
+    def _download_path(self, allocation: str, mapping: ResultMapping, mark: str) -> None:
+        place = mapping.resolve_destination()
         place.parent.mkdir(parents=True, exist_ok=True)
-        rules = replace(FROM_WORKLOAD, names=partial(self._name, mark), replaces_links=True)
+        rules = replace(FROM_WORKLOAD, names=partial(self._choose_file_name, mark), replaces_links=True)
         with (
-            Progress(self._session.output, f"fetching {one.path}") as progress,
-            _opened(self._session, allocation, one.path) as answer,
+            TransferProgress(self._session.output, f"fetching {mapping.path}") as progress,
+            _open_results_archive(self._session, allocation, mapping.path) as response,
             Tree(os.open(place.parent, FOLDER)) as above,
         ):
-            Unpacker(above.root, place.name, rules, self._leave_out).unpack(
-                open_chunk_stream(_chunks(answer)), progress.add
+            Unpacker(above.root, place.name, rules, self._record_skipped).unpack(
+                open_chunk_stream(_iter_chunks(response)), progress.add
             )
 
-    def _leave_out(self, text: str) -> None:
+    def _record_skipped(self, text: str) -> None:
         if text.endswith(NO_CONTENT):
             self._session.output.log(f"left out: {text}")
         else:
             self._problems.append(f"left out: {text}")
-            self._stayed = True
+            self._left_on_site = True
 
-    def _name(self, mark: str, arrival: StagedFile) -> str:
+    def _choose_file_name(self, mark: str, arrival: StagedFile) -> str:
         """Return the name of a result: another one if the file in its place has changed since the run began."""
         new = os.lstat(arrival.new, dir_fd=arrival.folder)
-        name, there = arrival.name, None
+        name, existing = arrival.name, None
         with suppress(FileNotFoundError):
-            there = os.lstat(name, dir_fd=arrival.folder)
-        is_new = there and stat.S_ISREG(there.st_mode) and _version(name, there) not in self._before
-        if there and is_new and _differ(arrival, new, there):
+            existing = os.lstat(name, dir_fd=arrival.folder)
+        is_new = (
+            existing
+            and stat.S_ISREG(existing.st_mode)
+            and _fingerprint_file(name, existing) not in self._before
+        )
+        if existing and is_new and _has_different_content(arrival, new, existing):
             if (name, new.st_size, new.st_mtime_ns // NS) in self._untouched:
                 # It went there with the upload, and only the caller has changed it.
                 self._session.output.log(
@@ -154,15 +162,15 @@ class Results:
                 f"{format_file_name(arrival.path)} has changed here meanwhile and stays; the result is {format_file_name(name)} beside it"
             )
         # Another path of the results, or another try, may bring it again.
-        self._before.add(_version(name, new))
+        self._before.add(_fingerprint_file(name, new))
         return name
 
 
-def _version(name: str, status: os.stat_result) -> tuple[str, int, int, int]:
+def _fingerprint_file(name: str, status: os.stat_result) -> tuple[str, int, int, int]:
     return name, status.st_ino, status.st_size, status.st_mtime_ns
 
 
-def _files(place: Path) -> Iterator[tuple[str, os.stat_result]]:
+def _iter_file_stats(place: Path) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the name and the facts of each file at or below a place."""
     with suppress(OSError):
         yield place.name, place.lstat()
@@ -172,27 +180,32 @@ def _files(place: Path) -> Iterator[tuple[str, os.stat_result]]:
                 yield name, Path(folder, name).lstat()
 
 
-def _differ(arrival: StagedFile, new: os.stat_result, there: os.stat_result) -> bool:
-    if not stat.S_ISREG(new.st_mode) or new.st_size != there.st_size:
+def _has_different_content(arrival: StagedFile, new: os.stat_result, existing: os.stat_result) -> bool:
+    if not stat.S_ISREG(new.st_mode) or new.st_size != existing.st_size:
         return True
     opener = partial(os.open, dir_fd=arrival.folder)
-    with open(arrival.new, "rb", opener=opener) as one, open(arrival.name, "rb", opener=opener) as other:
-        return any(data != other.read(CHUNK_BYTES) for data in iter(partial(one.read, CHUNK_BYTES), b""))
+    with (
+        open(arrival.new, "rb", opener=opener) as new_file,
+        open(arrival.name, "rb", opener=opener) as existing_file,
+    ):
+        return any(
+            data != existing_file.read(CHUNK_BYTES) for data in iter(partial(new_file.read, CHUNK_BYTES), b"")
+        )
 
 
-def _chunks(answer: BaseHTTPResponse) -> Iterator[bytes]:
+def _iter_chunks(response: BaseHTTPResponse) -> Iterator[bytes]:
     try:
-        yield from iter(partial(answer.read, CHUNK_BYTES), b"")
+        yield from iter(partial(response.read, CHUNK_BYTES), b"")
     except HTTPError:
         raise Refusal("connection_lost", "the site broke off before the end") from None
 
 
-def _opened(session: Session, allocation: str, path: str) -> BaseHTTPResponse:
+def _open_results_archive(session: Session, allocation: str, path: str) -> BaseHTTPResponse:
     """Open the archive, as soon as the site has it: from another site it needs a while."""
     waits = False
     while True:
         try:
-            return session.client.carry(f"/allocations/{allocation}/results/", params={"file": path})
+            return session.client.open_transfer(f"/allocations/{allocation}/results/", params={"file": path})
         except Refusal as refusal:
             if refusal.code != "results_awaited":
                 raise

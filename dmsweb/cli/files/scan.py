@@ -35,16 +35,16 @@ from deployments.spec.formats.entries import (
 from deployments.spec.formats.ignore import IgnoreRules
 
 # On average so many small files share a chunk, unless it is full before.
-TOGETHER: Final = 64
+FILES_PER_CHUNK: Final = 64
 # Entries wait until the chunk of the small files among them is complete.
 WAITING_MAX: Final = 1_000
 # Gets the name and the content of each chunk.
-Sink = Callable[[str, bytes], object]
-Found = tuple[BundleEntry, bytes]
+ChunkSink = Callable[[str, bytes], object]
+EntryWithContent = tuple[BundleEntry, bytes]
 
 
 @dataclass(frozen=True, slots=True)
-class Scanned:
+class ScannedBundle:
     """A file or folder that was read. `left_out` names what cannot travel, each with the reason."""
 
     path: Path
@@ -57,56 +57,56 @@ class Scanned:
         return self.bundle.digest
 
 
-def scan(
+def scan_into_bundle(
     path: Path,
-    sink: Sink = lambda digest, data: None,
+    sink: ChunkSink = lambda digest, data: None,
     *,
     ignored: IgnoreRules | None = None,
-    most_bytes: int = NUMBERS.files_max_bytes,
+    max_bytes: int = NUMBERS.files_max_bytes,
     dated: bool = False,
     owned: bool = False,
     for_image: bool = False,
-) -> Scanned:
+) -> ScannedBundle:
     """Read a file or folder, and give all its chunks to `sink`. Raise Refusal if it cannot be read, or is too large.
 
     With `dated`, the files keep their times, which then count for the digest. With `owned`, so do their owners.
     Links that lead out of the folder travel only `for_image`.
     """
-    reader = Reader(path, sink, ignored or IgnoreRules(), dated=dated, owned=owned, for_image=for_image)
-    listed, names = bytearray(), list[str]()
+    reader = TreeScanner(path, sink, ignored or IgnoreRules(), dated=dated, owned=owned, for_image=for_image)
+    listing, names = bytearray(), list[str]()
 
     def write(size: int) -> None:
-        data = bytes(listed[:size])
-        del listed[:size]
+        data = bytes(listing[:size])
+        del listing[:size]
         names.append(compute_chunk_digest(data))
         sink(names[-1], data)
 
     count = size = 0
     try:
         for entry in validate_entry_stream(
-            reader.entries(), most=NUMBERS.files_max_count, most_bytes=most_bytes
+            reader.iter_entries(), most=NUMBERS.files_max_count, most_bytes=max_bytes
         ):
-            listed += entry.to_json_line()
+            listing += entry.to_json_line()
             count, size = count + 1, size + entry.size
-            while len(listed) >= BUNDLE_CHUNK_BYTES:
+            while len(listing) >= BUNDLE_CHUNK_BYTES:
                 write(BUNDLE_CHUNK_BYTES)
     except OSError as error:
-        named = quote_file_name(os.fsencode(error.filename)) if error.filename else path
-        raise Refusal("unreadable_file", f"{named}: {error.strerror}") from None
-    if listed:
+        failed_path = quote_file_name(os.fsencode(error.filename)) if error.filename else path
+        raise Refusal("unreadable_file", f"{failed_path}: {error.strerror}") from None
+    if listing:
         write(BUNDLE_CHUNK_BYTES)
     bundle = Bundle(FOLDER if path.is_dir() else FILE, count, size, tuple(names))
     sink(bundle.digest, bundle.document())
-    return Scanned(path, bundle, reader.left_out)
+    return ScannedBundle(path, bundle, reader.left_out)
 
 
-class Reader:
+class TreeScanner:
     """Reads the entries of one file or folder."""
 
     def __init__(
         self,
         top: Path,
-        sink: Sink,
+        sink: ChunkSink,
         ignored: IgnoreRules,
         *,
         dated: bool = False,
@@ -119,26 +119,26 @@ class Reader:
         self._sink = sink
         self._ignored = ignored
 
-    def entries(self) -> Iterator[BundleEntry]:
+    def iter_entries(self) -> Iterator[BundleEntry]:
         """Yield the entries in the order of their paths. The chunks of each have reached the sink by then."""
-        waiting: list[Found] = []
+        waiting: list[EntryWithContent] = []
         size = 0
-        for found in self._found():
-            entry, content = found
+        for entry_with_content in self._walk():
+            entry, content = entry_with_content
             if size + len(content) > BUNDLE_CHUNK_BYTES:
-                yield from self._shared(waiting)
+                yield from self._pack_shared_chunk(waiting)
                 waiting, size = [], 0
             if not content and not waiting:
                 yield entry
                 continue
-            waiting.append(found)
+            waiting.append(entry_with_content)
             size += len(content)
-            if (content and zlib.crc32(entry.path) % TOGETHER == 0) or len(waiting) > WAITING_MAX:
-                yield from self._shared(waiting)
+            if (content and zlib.crc32(entry.path) % FILES_PER_CHUNK == 0) or len(waiting) > WAITING_MAX:
+                yield from self._pack_shared_chunk(waiting)
                 waiting, size = [], 0
-        yield from self._shared(waiting)
+        yield from self._pack_shared_chunk(waiting)
 
-    def _shared(self, waiting: list[Found]) -> Iterator[BundleEntry]:
+    def _pack_shared_chunk(self, waiting: list[EntryWithContent]) -> Iterator[BundleEntry]:
         """Yield the entries, whose small files now share a chunk."""
         data = b"".join(content for _, content in waiting)
         if not data:
@@ -152,21 +152,24 @@ class Reader:
             else:
                 yield entry
 
-    def _found(self) -> Iterator[Found]:
+    def _walk(self) -> Iterator[EntryWithContent]:
         """Yield all entries, the small files among them with their content."""
         status = os.stat(self._top)  # noqa: PTH116 - names are bytes
         if stat.S_ISREG(status.st_mode):
-            yield self._file(self._top, os.path.basename(self._top))  # noqa: PTH119
+            yield self._read_file(self._top, os.path.basename(self._top))  # noqa: PTH119
             return
-        yield replace(self._entry(ROOT, FOLDER, status), links=self._links(self._top, b"")), b""
-        yield from self._below(self._top, b"")
+        yield (
+            replace(self._build_entry(ROOT, FOLDER, status), links=self._list_outward_links(self._top, b"")),
+            b"",
+        )
+        yield from self._walk_folder(self._top, b"")
 
-    def _links(self, folder: bytes, path: bytes) -> tuple[tuple[bytes, bytes], ...]:
+    def _list_outward_links(self, folder: bytes, path: bytes) -> tuple[tuple[bytes, bytes], ...]:
         """Return the links of a folder that lead out, if they travel."""
         if not self._for_image:
             return ()
-        with os.scandir(folder) as listed:
-            links = sorted((place.name, os.readlink(place.path)) for place in listed if place.is_symlink())  # noqa: PTH115
+        with os.scandir(folder) as children:
+            links = sorted((place.name, os.readlink(place.path)) for place in children if place.is_symlink())  # noqa: PTH115
         return tuple(
             (name, to)
             for name, to in links
@@ -175,52 +178,57 @@ class Reader:
             and not self._ignored.matches(path + name)
         )
 
-    def _below(self, folder: bytes, path: bytes) -> Iterator[Found]:
-        with os.scandir(folder) as listed:
-            places = sorted(listed, key=lambda place: place.name)
+    def _walk_folder(self, folder: bytes, path: bytes) -> Iterator[EntryWithContent]:
+        with os.scandir(folder) as children:
+            places = sorted(children, key=lambda place: place.name)
         for place in places:
             inside = path + place.name
-            left = self._ignored.matches(inside)
+            is_ignored = self._ignored.matches(inside)
             if place.is_dir(follow_symlinks=False):
-                if left and self._ignored.matches_all(inside):
+                if is_ignored and self._ignored.matches_all(inside):
                     continue
-                below = self._below(place.path, inside + b"/")
+                below = self._walk_folder(place.path, inside + b"/")
                 first = next(below, None)
-                links = self._links(place.path, inside + b"/")
-                if left and first is None and not links:
+                links = self._list_outward_links(place.path, inside + b"/")
+                if is_ignored and first is None and not links:
                     continue
                 yield (
-                    replace(self._entry(inside, FOLDER, place.stat(follow_symlinks=False)), links=links),
+                    replace(
+                        self._build_entry(inside, FOLDER, place.stat(follow_symlinks=False)), links=links
+                    ),
                     b"",
                 )
                 if first is not None:
                     yield first
                 yield from below
-            elif left:
+            elif is_ignored:
                 continue
             elif place.is_symlink():
                 to = os.readlink(place.path)  # noqa: PTH115 - a Path would lose "./"
-                if why := describe_link_escape(to, inside.count(b"/")):
+                if reason := describe_link_escape(to, inside.count(b"/")):
                     if not (self._for_image and is_target(to)):
-                        self.left_out.append(f"{quote_file_name(inside)} {why}")
+                        self.left_out.append(f"{quote_file_name(inside)} {reason}")
                 else:
                     yield (
                         BundleEntry(
-                            inside, LINK, to=to, modified=self._time(place.stat(follow_symlinks=False))
+                            inside,
+                            LINK,
+                            to=to,
+                            modified=self._format_mtime(place.stat(follow_symlinks=False)),
                         ),
                         b"",
                     )
             elif place.is_file(follow_symlinks=False):
-                yield self._file(place.path, inside)
+                yield self._read_file(place.path, inside)
             else:
                 self.left_out.append(f"{quote_file_name(inside)} is no file, folder or link")
 
-    def _file(self, place: bytes, path: bytes) -> Found:
+    def _read_file(self, place: bytes, path: bytes) -> EntryWithContent:
         with open(place, "rb", buffering=0) as file:  # noqa: PTH123 - names are bytes
             status = os.fstat(file.fileno())
             data = file.read(SMALL_BYTES + 1) or b""
             if len(data) <= SMALL_BYTES:
-                return self._entry(
+                return self._build_entry(
                     path, FILE, status, len(data), (compute_chunk_digest(data),) if data else ()
                 ), data
             chunks, size = list[str](), 0
@@ -231,16 +239,16 @@ class Reader:
                 self._sink(chunks[-1], data)
                 size += len(data)
                 data = file.read(BUNDLE_CHUNK_BYTES) or b""
-        return self._entry(path, FILE, status, size, tuple(chunks)), b""
+        return self._build_entry(path, FILE, status, size, tuple(chunks)), b""
 
-    def _entry(
+    def _build_entry(
         self, path: bytes, kind: str, status: os.stat_result, size: int = 0, chunks: tuple[str, ...] = ()
     ) -> BundleEntry:
         ids = (status.st_uid, status.st_gid)
         owner = ids if self._owned and max(ids) <= ID_MAX else None
         return BundleEntry(
-            path, kind, status.st_mode & 0o777, size, chunks, modified=self._time(status), owner=owner
+            path, kind, status.st_mode & 0o777, size, chunks, modified=self._format_mtime(status), owner=owner
         )
 
-    def _time(self, status: os.stat_result) -> str:
+    def _format_mtime(self, status: os.stat_result) -> str:
         return format_mtime(status.st_mtime_ns) if self._dated else ""

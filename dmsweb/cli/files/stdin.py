@@ -15,19 +15,19 @@ from dmsweb.cli.deployment.execute import EXEC
 if TYPE_CHECKING:
     from dmsweb.cli.common.session import Session
 
-AGAIN_S = 0.3
+RETRY_S = 0.3
 # The command has ended, or it ended while its input was sent. It does not matter what it has left unread.
-OVER = frozenset({"allocation_ended", "gone", "not_found"})
+ENDED_CODES = frozenset({"allocation_ended", "gone", "not_found"})
 NOT_YET = "allocation_not_running"
 
 
 def has_input(handle: int = 0) -> bool:
     """Return whether standard input is a file or a pipe that is not empty. A pipe whose writer waits is not."""
     try:
-        facts = os.fstat(handle)
-        if stat.S_ISREG(facts.st_mode):
-            return facts.st_size > os.lseek(handle, 0, os.SEEK_CUR)
-        if not (stat.S_ISFIFO(facts.st_mode) or stat.S_ISSOCK(facts.st_mode)):
+        status = os.fstat(handle)
+        if stat.S_ISREG(status.st_mode):
+            return status.st_size > os.lseek(handle, 0, os.SEEK_CUR)
+        if not (stat.S_ISFIFO(status.st_mode) or stat.S_ISSOCK(status.st_mode)):
             return False
         poll = select.poll()
         poll.register(handle, select.POLLIN)
@@ -37,14 +37,14 @@ def has_input(handle: int = 0) -> bool:
     return not events & (select.POLLHUP | select.POLLNVAL) or bool(events & select.POLLIN)
 
 
-def comes(handle: int = 0, within_s: float = 0.0) -> bool:
+def is_input_ready(handle: int = 0, within_s: float = 0.0) -> bool:
     """Return whether standard input can be read without waiting, or has ended, within the time."""
     poll = select.poll()
     poll.register(handle, select.POLLIN)
     return bool(poll.poll(within_s * 1000))
 
 
-class Feeder:
+class StdinFeeder:
     """Sends standard input to an allocation, in a thread. `problem` says what kept it from arriving completely."""
 
     def __init__(self, session: Session, deployment: str) -> None:
@@ -52,7 +52,7 @@ class Feeder:
         self.has_attached = False
         self._session = session
         self._deployment = deployment
-        self._over = threading.Event()
+        self._finished = threading.Event()
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
@@ -63,38 +63,38 @@ class Feeder:
 
     def finish(self) -> None:
         """Stop, because the allocation has ended."""
-        self._over.set()
+        self._finished.set()
 
     def _feed(self) -> None:
         from dmsweb.cli.common.client import Client
-        from dmsweb.cli.deployment.terminal import InputCarrier
+        from dmsweb.cli.deployment.terminal import InputOnlyExecClient
 
         # A connection of its own: the session's is for one thread.
-        client = Client.to(self._session.home, self._session.url, self._session.token)
-        asked = {"EnsembleID": self._deployment, "Attach": True}
+        client = Client.connect(self._session.home, self._session.url, self._session.token)
+        request = {"EnsembleID": self._deployment, "Attach": True}
         # A pipe to which nobody ever writes needs no session, of which each person has only a few.
-        while not self._over.is_set() and not comes(within_s=AGAIN_S):
+        while not self._finished.is_set() and not is_input_ready(within_s=RETRY_S):
             continue
-        while not self._over.is_set():
+        while not self._finished.is_set():
             try:
-                path = client.call(EXEC, asked)["Path"]
+                path = client.call(EXEC, request)["Path"]
                 self.has_attached = True
-                asyncio.run(InputCarrier(self._session, has_tty=False).run(path))
+                asyncio.run(InputOnlyExecClient(self._session, has_tty=False).run(path))
                 return
             except Refusal as refusal:
                 # Too many sessions are open (429), or it does not run yet.
                 if refusal.code == NOT_YET or refusal.status == 429:
-                    self._over.wait(AGAIN_S)
+                    self._finished.wait(RETRY_S)
                     continue
                 if refusal.code == "invalid_request":
                     self._session.output.log("standard input stays here: the site's release does not take it")
                     return
-                self._failed(refusal)
+                self._record_failure(refusal)
                 return
-            except Exception as fault:  # noqa: BLE001 - whatever it is, the input has not arrived
-                self._failed(Refusal("connection_lost", str(fault) or type(fault).__name__))
+            except Exception as error:  # noqa: BLE001 - whatever it is, the input has not arrived
+                self._record_failure(Refusal("connection_lost", str(error) or type(error).__name__))
                 return
 
-    def _failed(self, refusal: Refusal) -> None:
-        if refusal.code not in OVER and not self._over.is_set():
+    def _record_failure(self, refusal: Refusal) -> None:
+        if refusal.code not in ENDED_CODES and not self._finished.is_set():
             self.problem = refusal

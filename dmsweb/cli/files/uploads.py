@@ -14,16 +14,16 @@ from deployments.spec.formats.entries import FILE, FOLDER, format_mtime
 from deployments.spec.formats.ignore import IgnoreRules
 from deployments.spec.formats.repository import is_repository_address
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.ignore import files_of, warn_of_private
-from dmsweb.cli.files.repository import fetch
-from dmsweb.cli.files.scan import scan
-from dmsweb.cli.files.upload import upload
+from dmsweb.cli.files.ignore import make_ignore_file_reader, warn_about_private_files
+from dmsweb.cli.files.repository import fetch_repository_on_site
+from dmsweb.cli.files.scan import scan_into_bundle
+from dmsweb.cli.files.upload import upload_path
 
 MIB = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Packed:
+class PackedUpload:
     """A file or folder that has been read: as the caller calls it, with its digest and what stays behind."""
 
     name: str
@@ -44,37 +44,37 @@ class Uploads:
         self.site = site
         self._repositories: dict[tuple[str, str | None], str] = {}
         self.packs = packs
-        self._found: dict[tuple[Path, bool, str | None], Packed] = {}
+        self._found: dict[tuple[Path, bool, str | None], PackedUpload] = {}
         self._warned: set[tuple[Path, bool]] = set()
 
     def detect_kind(self, name: str) -> str:
         """Return `file` or `folder`, and an empty text for anything else."""
         if is_repository_address(name):
             return FOLDER if self.site is not None else ""
-        place = self._place(name)
-        return FILE if place.is_file() else FOLDER if place.is_dir() else ""
+        path = self._join_path(name)
+        return FILE if path.is_file() else FOLDER if path.is_dir() else ""
 
     def resolve_path(self, name: str) -> str:
         """Return the absolute path without links."""
         try:
-            return os.path.realpath(self._place(name))
+            return os.path.realpath(self._join_path(name))
         except ValueError:  # no file has such a name
-            return os.path.abspath(self._place(name))  # noqa: PTH100 - resolve would fail again
+            return os.path.abspath(self._join_path(name))  # noqa: PTH100 - resolve would fail again
 
     def read_mode(self, name: str) -> int:
         """Return the mode of an existing file."""
-        return self._place(name).stat().st_mode & 0o777
+        return self._join_path(name).stat().st_mode & 0o777
 
     def read_mtime(self, name: str) -> str:
         """Return the time of an existing file; empty if nothing travels, because the text is then for keeping."""
-        return format_mtime(self._place(name).stat().st_mtime_ns) if self.packs else ""
+        return format_mtime(self._join_path(name).stat().st_mtime_ns) if self.packs else ""
 
     def announce(self, name: str, ignored: IgnoreRules | None = None) -> None:
         """Warn once of the private files in a folder that is about to travel."""
-        key = (self._place(name).resolve(), ignored is None)
+        key = (self._join_path(name).resolve(), ignored is None)
         if self.site is not None and key not in self._warned:
             self._warned.add(key)
-            warn_of_private(self.site.output, self._place(name), f"the folder {name}", ignored)
+            warn_about_private_files(self.site.output, self._join_path(name), f"the folder {name}", ignored)
 
     def pack_path(self, name: str, *, ignoring: bool = False, dockerfile: str | None = None) -> str:
         """Return the digest of a file or folder, empty if it cannot travel. Raise Refusal if it is too large.
@@ -86,16 +86,18 @@ class Uploads:
             return ""
         if is_repository_address(name) and self.site is not None:
             if (name, dockerfile) not in self._repositories:
-                self._repositories[name, dockerfile] = fetch(self.site, name, dockerfile).digest
+                self._repositories[name, dockerfile] = fetch_repository_on_site(
+                    self.site, name, dockerfile
+                ).digest
             return self._repositories[name, dockerfile]
-        key = (self._place(name).resolve(), ignoring, dockerfile)
+        key = (self._join_path(name).resolve(), ignoring, dockerfile)
         if key not in self._found:
-            place, read, ignored = key[0], files_of(key[0]), None
+            path, read, ignored = key[0], make_ignore_file_reader(key[0]), None
             for_image = dockerfile is not None
             # Docker shows the owners of what it mounts only on Linux. Elsewhere every user of a container has access.
             owned = not ignoring and sys.platform == "linux"
             if not ignoring:
-                _demand_small(place, name)
+                _require_within_size_limit(path, name)
             try:
                 if ignoring:
                     ignored = (
@@ -104,16 +106,16 @@ class Uploads:
                         else IgnoreRules.for_build(read, dockerfile)
                     )
                 self.announce(name, ignored)
-                digest = scan(
-                    place, ignored=ignored, dated=not for_image, owned=owned, for_image=for_image
+                digest = scan_into_bundle(
+                    path, ignored=ignored, dated=not for_image, owned=owned, for_image=for_image
                 ).digest
             except Refusal as refusal:
                 hint = refusal.hint or f"make {name} readable, or mount a named volume in its place"
                 raise Refusal(refusal.code, f"{name}: {refusal.detail}", hint=hint) from None
-            self._found[key] = Packed(name, digest, ignored, for_image, owned)
+            self._found[key] = PackedUpload(name, digest, ignored, for_image, owned)
         return self._found[key].digest
 
-    def carried(self, name: str) -> str:
+    def pack_if_exists(self, name: str) -> str:
         """Return the digest of a file or folder that an ensemble names; empty if there is none."""
         return self.pack_path(name, ignoring=True) if self.detect_kind(name) else ""
 
@@ -123,37 +125,37 @@ class Uploads:
 
     def upload(self, session: Session) -> None:
         """Upload everything that was packed, and name what had to be left out."""
-        for (place, _, _), packed in self._found.items():
-            found = upload(
+        for (path, _, _), packed in self._found.items():
+            scanned = upload_path(
                 session,
-                place,
+                path,
                 packed.name,
                 ignored=packed.ignored,
                 dated=not packed.for_image,
                 owned=packed.owned,
                 for_image=packed.for_image,
             )
-            if found.digest != packed.digest:
-                said = f"{packed.name} changed while it was read"
-                raise Refusal("file_changed", said, hint="try again when nothing writes to it")
+            if scanned.digest != packed.digest:
+                detail = f"{packed.name} changed while it was read"
+                raise Refusal("file_changed", detail, hint="try again when nothing writes to it")
 
-    def _place(self, name: str) -> Path:
+    def _join_path(self, name: str) -> Path:
         return self.folder / Path(name).expanduser()
 
 
-def _demand_small(place: Path, name: str) -> None:
+def _require_within_size_limit(path: Path, name: str) -> None:
     """Raise Refusal if a file or folder is too large to travel with a compose file."""
-    most, size, count = NUMBERS.files_beside_max_bytes, 0, 0
-    if place.is_file():
-        size, count = place.stat().st_size, 1
-    for folder, _, files in os.walk(place):
+    max_bytes, size, count = NUMBERS.files_beside_max_bytes, 0, 0
+    if path.is_file():
+        size, count = path.stat().st_size, 1
+    for folder, _, files in os.walk(path):
         for file in files:
             size += (Path(folder) / file).lstat().st_size
             count += 1
-    if size > most or count > NUMBERS.files_max_count:
+    if size > max_bytes or count > NUMBERS.files_max_count:
         raise Refusal(
             "files_too_large",
-            f"{name} has {size // MIB} MiB in {count} files; {most // MIB} MiB in {NUMBERS.files_max_count} files "
+            f"{name} has {size // MIB} MiB in {count} files; {max_bytes // MIB} MiB in {NUMBERS.files_max_count} files "
             "can travel with a compose file",
             hint=f"{DMS} volume sync FOLDER NAME brings it into a volume, which you mount in its place; "
             "DMS_FILES_BESIDE_MAX_BYTES changes the limit",

@@ -10,21 +10,21 @@ from typing import TYPE_CHECKING
 
 import click
 
-from dmsweb.cli.common.session import HELP_OPTIONS, Verbs, verbs
-from dmsweb.cli.help.table import NOUNS, SIDEBAR, TAUGHT, VERBS, Noun
+from dmsweb.cli.common.session import HELP_OPTIONS, DmsGroup, create_command_group
+from dmsweb.cli.help.table import COMMANDS, FEATURED_COMMANDS, NOUNS, SIDEBAR, Noun
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 
-def _loaded(place: str) -> click.Command:
-    module, _, attribute = place.partition(":")
+def _import_command(import_path: str) -> click.Command:
+    module, _, attribute = import_path.partition(":")
     command = getattr(importlib.import_module(f"dmsweb.cli.{module}"), attribute)
     assert isinstance(command, click.Command)
     return command
 
 
-class NounGroup(Verbs):
+class NounGroup(DmsGroup):
     """A noun with its verbs. Without a verb it lists what it has."""
 
     @property
@@ -34,42 +34,42 @@ class NounGroup(Verbs):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return its verbs, the default first."""
-        own = self._own().list_commands(ctx)
+        own = self._load_own_group().list_commands(ctx)
         return list(dict.fromkeys([self.noun.default, *own, *self.noun.verbs.split()]))
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return the verb with this name, or None."""
         if cmd_name in self.noun.verbs.split():
-            return _loaded(VERBS[cmd_name])
+            return _import_command(COMMANDS[cmd_name])
         if self.noun.listing and cmd_name in (self.noun.default, "ls"):
-            return _loaded(self.noun.listing)
-        return self._own().get_command(ctx, cmd_name)
+            return _import_command(self.noun.listing)
+        return self._load_own_group().get_command(ctx, cmd_name)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Give options that stand alone to the default verb."""
-        named = {*self.list_commands(ctx), *HELP_OPTIONS}.intersection(args)
-        if not named and not ctx.resilient_parsing and "".join(args[:1])[:1] in ("", "-"):
+        recognized = {*self.list_commands(ctx), *HELP_OPTIONS}.intersection(args)
+        if not recognized and not ctx.resilient_parsing and "".join(args[:1])[:1] in ("", "-"):
             args = [self.noun.default, *args]
         return super().parse_args(ctx, args)
 
-    def _own(self) -> click.Group:
-        group = _loaded(VERBS[self.noun.own]) if self.noun.own else click.Group()
+    def _load_own_group(self) -> click.Group:
+        group = _import_command(COMMANDS[self.noun.own]) if self.noun.own else click.Group()
         assert isinstance(group, click.Group)
         return group
 
 
-class LazyGroup(Verbs):
+class LazyGroup(DmsGroup):
     """The command line itself."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return all verbs and nouns."""
-        return [*VERBS, *NOUNS]
+        return [*COMMANDS, *NOUNS]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return the command, or None if no command has that name."""
         if cmd_name in NOUNS:
-            return verbs(cmd_name, help=NOUNS[cmd_name].about, cls=NounGroup)
-        return _loaded(VERBS[cmd_name]) if cmd_name in VERBS else None
+            return create_command_group(cmd_name, help=NOUNS[cmd_name].about, cls=NounGroup)
+        return _import_command(COMMANDS[cmd_name]) if cmd_name in COMMANDS else None
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -84,7 +84,9 @@ class LazyGroup(Verbs):
         from click.shell_completion import CompletionItem
 
         texts = {name: noun.about for name, noun in NOUNS.items()}
-        texts |= {name: text for section in TAUGHT.values() for name, text in section.items()}
+        texts |= {name: text for section in FEATURED_COMMANDS.values() for name, text in section.items()}
         names = self.list_commands(ctx) if incomplete else dict.fromkeys([*texts, *SIDEBAR.split()])
-        found = [CompletionItem(name, help=texts.get(name)) for name in names if name.startswith(incomplete)]
-        return found + click.Command.shell_complete(self, ctx, incomplete)
+        completions = [
+            CompletionItem(name, help=texts.get(name)) for name in names if name.startswith(incomplete)
+        ]
+        return completions + click.Command.shell_complete(self, ctx, incomplete)

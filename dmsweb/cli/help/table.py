@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 # Each verb with its module below `dmsweb.cli`. Every one works without its noun, too.
-VERBS: Final = {
+COMMANDS: Final = {
     "accept-site": "accounts.consent:accept_site",
     "actor": "rights.actor:actor",
     "allow": "node.allow:allow",
@@ -165,7 +165,7 @@ NOUNS: Final = {
 }
 
 # The first screen. Its words are the ones that a new user knows.
-TAUGHT: Final = {
+FEATURED_COMMANDS: Final = {
     "Run your work": {
         "run": "Run one command in a container, and print its output.",
         "deploy": "Deploy a compose file, and print its web address.",

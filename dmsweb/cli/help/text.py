@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import click
 
-from dmsweb.cli.help.table import ALIASES, FOR_DEVELOPERS, NOUNS, SIDEBAR, TAUGHT
+from dmsweb.cli.help.table import ALIASES, FEATURED_COMMANDS, FOR_DEVELOPERS, NOUNS, SIDEBAR
 
 # Every command has these, so one line names them.
 COMMON = frozenset({"--json", "--home", "--url", "--token", "--output", "--help"})
@@ -19,20 +19,20 @@ COMMON_LINE = "All commands take --json, -o wide, --home DIR, --url URL and --to
 FIRST_EXAMPLES = ("run --rm alpine echo hello", "deploy -f compose.yaml --wait")
 
 
-class Entries(NamedTuple):
-    """The file `entries.toml`. Its keys are commands without `dms`."""
+class HelpEntries(NamedTuple):
+    """The file `load_help_entries.toml`. Its keys are commands without `dms`."""
 
     examples: dict[str, list[str]]
     groups: dict[str, dict[str, str]]
 
 
 @cache
-def entries() -> Entries:
+def load_help_entries() -> HelpEntries:
     """Return the examples of all commands, and the groups of their options."""
-    return Entries(**tomllib.loads(Path(__file__).with_name("entries.toml").read_text("utf-8")))
+    return HelpEntries(**tomllib.loads(Path(__file__).with_name("entries.toml").read_text("utf-8")))
 
 
-def _keys(ctx: click.Context) -> Iterator[str]:
+def _iter_entry_keys(ctx: click.Context) -> Iterator[str]:
     """Yield the keys under which a command may have an entry. Several words can lead to one command."""
     typed, declared = list[str](), list[str]()
     while ctx.parent is not None:
@@ -47,18 +47,26 @@ def _keys(ctx: click.Context) -> Iterator[str]:
             yield " ".join(words[1:])
 
 
-def examples_of(ctx: click.Context) -> list[str]:
+def list_command_examples(ctx: click.Context) -> list[str]:
     """Return two command lines that use a command. A group has those of its first verbs."""
-    found = next((entries().examples[key] for key in _keys(ctx) if key in entries().examples), None)
-    if found is not None:
+    examples = next(
+        (
+            load_help_entries().examples[key]
+            for key in _iter_entry_keys(ctx)
+            if key in load_help_entries().examples
+        ),
+        None,
+    )
+    if examples is not None:
         return [
-            f"{ctx.command_path} {words}".rstrip() for words in [*found, f"{found[0]} --json".strip()][:2]
+            f"{ctx.command_path} {words}".rstrip()
+            for words in [*examples, f"{examples[0]} --json".strip()][:2]
         ]
-    below = [examples_of(one) for one in contexts_below(ctx)]
+    below = [list_command_examples(subcommand) for subcommand in iter_subcommand_contexts(ctx)]
     return [lines[0] for lines in below][:2]
 
 
-def contexts_below(ctx: click.Context) -> Iterator[click.Context]:
+def iter_subcommand_contexts(ctx: click.Context) -> Iterator[click.Context]:
     """Yield a context for each verb of a group, in the order of their declaration."""
     if isinstance(group := ctx.command, click.Group):
         for name in group.commands or group.list_commands(ctx):
@@ -66,19 +74,26 @@ def contexts_below(ctx: click.Context) -> Iterator[click.Context]:
                 yield click.Context(command, parent=ctx, info_name=name)
 
 
-def options_of(ctx: click.Context) -> dict[str, list[tuple[str, str]]]:
+def group_command_options(ctx: click.Context) -> dict[str, list[tuple[str, str]]]:
     """Return the options of a command with their texts, by group. The common ones are left out."""
-    groups = next((entries().groups[key] for key in _keys(ctx) if key in entries().groups), {})
+    groups = next(
+        (
+            load_help_entries().groups[key]
+            for key in _iter_entry_keys(ctx)
+            if key in load_help_entries().groups
+        ),
+        {},
+    )
     titles = {name: title for title, names in groups.items() for name in names.split()}
-    found: dict[str, list[tuple[str, str]]] = {title: [] for title in groups}
+    rows_by_title: dict[str, list[tuple[str, str]]] = {title: [] for title in groups}
     for option in ctx.command.get_params(ctx):
         if isinstance(option, click.Option) and COMMON.isdisjoint(option.opts):
             title = next((titles[name] for name in option.opts if name in titles), "Options")
-            found.setdefault(title, []).extend(filter(None, [option.get_help_record(ctx)]))
-    return {title: rows for title, rows in found.items() if rows}
+            rows_by_title.setdefault(title, []).extend(filter(None, [option.get_help_record(ctx)]))
+    return {title: rows for title, rows in rows_by_title.items() if rows}
 
 
-def summary_of(ctx: click.Context) -> str:
+def summarize_command(ctx: click.Context) -> str:
     """Return the first sentence of a command's help."""
     plain = re.sub(r" \([^)]*\)", "", ctx.command.help or "")
     return f"{re.split(r'[.:;] ', plain)[0].removesuffix('.')}."
@@ -88,7 +103,11 @@ def write_help(ctx: click.Context, formatter: click.HelpFormatter) -> None:
     """Write the help of a verb, a group, or the command line itself."""
     is_root = ctx.parent is None
     with formatter.section("Examples"):
-        for line in [f"{ctx.command_path} {one}" for one in FIRST_EXAMPLES] if is_root else examples_of(ctx):
+        for line in (
+            [f"{ctx.command_path} {example}" for example in FIRST_EXAMPLES]
+            if is_root
+            else list_command_examples(ctx)
+        ):
             formatter.write(f"  {line}\n")
     if is_root:
         _write_first_screen(formatter)
@@ -96,8 +115,13 @@ def write_help(ctx: click.Context, formatter: click.HelpFormatter) -> None:
     formatter.write_paragraph()
     ctx.command.format_usage(ctx, formatter)
     ctx.command.format_help_text(ctx, formatter)
-    sections = {"Commands": [(one.info_name or "", summary_of(one)) for one in contexts_below(ctx)]}
-    for title, rows in (sections | options_of(ctx)).items():
+    sections = {
+        "Commands": [
+            (subcommand.info_name or "", summarize_command(subcommand))
+            for subcommand in iter_subcommand_contexts(ctx)
+        ]
+    }
+    for title, rows in (sections | group_command_options(ctx)).items():
         if rows:
             with formatter.section(title):
                 formatter.write_dl(rows)
@@ -107,7 +131,7 @@ def write_help(ctx: click.Context, formatter: click.HelpFormatter) -> None:
 
 
 def _write_first_screen(formatter: click.HelpFormatter) -> None:
-    for title, texts in TAUGHT.items():
+    for title, texts in FEATURED_COMMANDS.items():
         with formatter.section(title):
             formatter.write_dl([(name.ljust(8), text) for name, text in texts.items()])
     with formatter.section("Each of these lists what it has, and has verbs of its own"):
@@ -116,26 +140,38 @@ def _write_first_screen(formatter: click.HelpFormatter) -> None:
     formatter.write_text("dms COMMAND -h explains one command, and dms help --all lists all.")
 
 
-def chapters(root: click.Context) -> dict[str, list[click.Context]]:
+def group_commands_by_chapter(root: click.Context) -> dict[str, list[click.Context]]:
     """Return all commands that are no aliases, by the titles under which lists show them."""
 
-    def named(names: str) -> list[click.Context]:
+    def build_contexts(names: str) -> list[click.Context]:
         assert isinstance(root.command, click.Group)
         commands = ((name, root.command.get_command(root, name)) for name in names.split())
         return [click.Context(command, parent=root, info_name=name) for name, command in commands if command]
 
-    taught = [name for texts in TAUGHT.values() for name in texts] + SIDEBAR.split()
-    found = {"Everyday verbs": named(" ".join([*(name for name in taught if name not in NOUNS), "help"]))}
-    found |= {str(one.info_name).capitalize(): list(contexts_below(one)) for one in named(" ".join(NOUNS))}
-    return found | {"For developers": named(FOR_DEVELOPERS)}
+    featured = [name for texts in FEATURED_COMMANDS.values() for name in texts] + SIDEBAR.split()
+    by_title = {
+        "Everyday verbs": build_contexts(
+            " ".join([*(name for name in featured if name not in NOUNS), "help"])
+        )
+    }
+    by_title |= {
+        str(subcommand.info_name).capitalize(): list(iter_subcommand_contexts(subcommand))
+        for subcommand in build_contexts(" ".join(NOUNS))
+    }
+    return by_title | {"For developers": build_contexts(FOR_DEVELOPERS)}
 
 
-def help_of_all(root: click.Context) -> str:
+def format_full_help(root: click.Context) -> str:
     """Return the list of all commands, with the common options and the aliases."""
     formatter = root.make_formatter()
-    for title, contexts in chapters(root).items():
+    for title, contexts in group_commands_by_chapter(root).items():
         with formatter.section(title):
-            formatter.write_dl([(one.command_path.partition(" ")[2], summary_of(one)) for one in contexts])
+            formatter.write_dl(
+                [
+                    (subcommand.command_path.partition(" ")[2], summarize_command(subcommand))
+                    for subcommand in contexts
+                ]
+            )
     with formatter.section("Other names"):
         formatter.write_dl([(name, f"as {taught}") for name, taught in ALIASES.items()])
     click.Command.format_options(root.command, root, formatter)

@@ -12,17 +12,24 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.backup.contents import LeftOut
-from dmsweb.cli.common.output import EXIT_FAILED, Output, table
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.launch.backups import admission, admission_options, asked, minute
+from dmsweb.backup.contents import BackupOmission
+from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.launch.backups import (
+    backup_credential_options,
+    format_utc_minute,
+    prompt_for_secret,
+    read_backup_credentials,
+)
 from node.backup.rules.location import RepositoryLocation
 
 STREAM = "-"
 PATHS_SHOWN = 10
 
 
-@verb("backup", help="Save the site as FILE (- for standard output), even while it runs.", here=True)
+@cli_command(
+    "backup", help="Save the site as FILE (- for standard output), even while it runs.", local_only=True
+)
 @click.argument("file", metavar="FILE")
 @click.option("--logs", is_flag=True, help="Include the stored logs of allocations.")
 @click.option("--results", is_flag=True, help="Include the results that allocations have left.")
@@ -42,39 +49,39 @@ def backup(session: Session, file: str, logs: bool, results: bool, overwrite: bo
         )
     if target is None and session.json:
         raise click.UsageError("with --json the backup cannot go to standard output; give a FILE")
-    site_open(session)
-    from dmsweb.backup.saving import save
+    set_up_django_for_site(session)
+    from dmsweb.backup.writer import save_site_backup
 
-    manifest = save(session.home, target, logs=logs, results=results, progress=session.output.log)
+    manifest = save_site_backup(session.home, target, logs=logs, results=results, progress=session.output.log)
     if target is None:
-        for line in _left_out_lines(manifest["left_out"]):
+        for line in _describe_exclusions(manifest["left_out"]):
             session.output.log(line)
         return
     size = target.stat().st_size
-    answer = {"file": str(target), "size_bytes": size, **manifest}
+    document = {"file": str(target), "size_bytes": size, **manifest}
 
-    def people(out: Output) -> None:
-        out.line(
+    def render(out: Output) -> None:
+        out.print_line(
             f"{target}: {size / (1 << 20):.1f} MiB, {len(manifest['files'])} files of the site {manifest['did']}"
         )
-        for line in _left_out_lines(manifest["left_out"]):
-            out.line(line)
-        out.line("the file contains the keys of this site: keep it where only you can read it")
+        for line in _describe_exclusions(manifest["left_out"]):
+            out.print_line(line)
+        out.print_line("the file contains the keys of this site: keep it where only you can read it")
 
-    session.show(answer, people)
+    session.show(document, render)
 
 
-@verb(
+@cli_command(
     "restore",
     help="Put a site into an empty home: from FILE (- for standard input), or with its volumes from the ADDRESS of its "
     "backups. S3 takes AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from the environment.",
-    here=True,
+    local_only=True,
 )
 @click.argument("file", metavar="FILE|ADDRESS")
 @click.option(
     "--force", is_flag=True, help="Restore even if the home has a site, which is moved to a folder beside it."
 )
-@admission_options
+@backup_credential_options
 @click.option("--list", "listing", is_flag=True, help="Only list the backups at ADDRESS.")
 @click.option(
     "--snapshot", default="", metavar="ID", help="One of the backups at ADDRESS; default: the newest."
@@ -84,71 +91,78 @@ def restore(
     session: Session, file: str, force: bool, listing: bool, snapshot: str, no_volumes: bool, **options: Any
 ) -> None:
     """Check the backup, prepare the site, move it into place, and print the next steps."""
-    from dmsweb.backup import restoring, sources
+    from dmsweb.backup import restore, sources
 
-    source: sources.Source
+    source: sources.BackupSource
     if file.startswith(("s3:", "sftp:")) or Path(file).is_dir():
         address = str(Path(file).absolute()) if Path(file).is_dir() else file
-        given = admission(address, **options)
-        given["key"] = given["key"] or os.environ.get("RESTIC_PASSWORD") or asked("Key of the backups")
-        location = RepositoryLocation(address, **given)
+        credentials = read_backup_credentials(address, **options)
+        credentials["key"] = (
+            credentials["key"] or os.environ.get("RESTIC_PASSWORD") or prompt_for_secret("Key of the backups")
+        )
+        location = RepositoryLocation(address, **credentials)
         if listing:
-            _list(session, location)
+            _print_snapshots(session, location)
             return
-        source = sources.Repository(location, snapshot, with_volumes=not no_volumes)
+        source = sources.RepositoryBackupSource(location, snapshot, with_volumes=not no_volumes)
     elif listing or snapshot or no_volumes or any(options.values()):
         raise click.UsageError(
             f"{file} is no folder, and does not begin with s3: or sftp:; a FILE takes only --force"
         )
     else:
-        source = sources.File(None if file == STREAM else Path(file).absolute())
-    answer = restoring.restore(session.home, source, force=force, progress=session.output.log)
-    volumes = answer.get("volumes", [])
+        source = sources.FileBackupSource(None if file == STREAM else Path(file).absolute())
+    report = restore.restore_site_backup(session.home, source, force=force, progress=session.output.log)
+    volumes = report.get("volumes", [])
 
-    def people(out: Output) -> None:
-        out.line(f"restored {answer['did']} as of {answer['created_at']} into {session.home.root}")
-        if answer["set_aside"]:
-            out.line(f"the previous site is in {answer['set_aside']}")
-        for one in volumes:
-            out.line(
-                f"volume {one['name']} of {one['owner']}: {one['state'].replace('_', ' ')}; {one['detail']}"
+    def render(out: Output) -> None:
+        out.print_line(f"restored {report['did']} as of {report['created_at']} into {session.home.root}")
+        if report["set_aside"]:
+            out.print_line(f"the previous site is in {report['set_aside']}")
+        for volume in volumes:
+            out.print_line(
+                f"volume {volume['name']} of {volume['owner']}: {volume['state'].replace('_', ' ')}; {volume['detail']}"
             )
-        for line in _left_out_lines(answer["left_out"]):
-            out.line(line)
-        out.line(
+        for line in _describe_exclusions(report["left_out"]):
+            out.print_line(line)
+        out.print_line(
             "whatever people did after that time is undone: new accounts, deployments and secrets are gone, and "
             "closed accounts, revoked tokens, ended shares and ended sites count again; end those once more"
         )
-        out.line(f"the site refuses messages of other nodes that expire before {answer['messages_from']}")
-        out.line(f"start it with {DMS} up; it then removes workloads that the backup does not know")
+        out.print_line(
+            f"the site refuses messages of other nodes that expire before {report['messages_from']}"
+        )
+        out.print_line(f"start it with {DMS} up; it then removes workloads that the backup does not know")
 
-    session.show(answer, people)
-    if any(one["state"] == "failed" for one in volumes):
+    session.show(report, render)
+    if any(volume["state"] == "failed" for volume in volumes):
         session.exit(EXIT_FAILED)
 
 
-def _list(session: Session, location: RepositoryLocation) -> None:
+def _print_snapshots(session: Session, location: RepositoryLocation) -> None:
     from workers.storage.backup.restic import Restic
 
     with tempfile.TemporaryDirectory() as folder:
         restic = Restic(location, Path(folder), locks=False)
         restic.identity()
-        found = [one for one in reversed(restic.list_snapshots()) if one.is_site()]
-    items = [{"id": one.id, "at": one.at.astimezone(UTC).isoformat(), "did": one.tags.site} for one in found]
-    rows = [[one["id"][:8], minute(one["at"]), one["did"]] for one in items]
-    session.show({"items": items}, lambda out: out.table(table(["id", "made", "site"], rows)))
+        snapshots = [snapshot for snapshot in reversed(restic.list_snapshots()) if snapshot.is_site()]
+    items = [
+        {"id": snapshot.id, "at": snapshot.at.astimezone(UTC).isoformat(), "did": snapshot.tags.site}
+        for snapshot in snapshots
+    ]
+    rows = [[snapshot["id"][:8], format_utc_minute(snapshot["at"]), snapshot["did"]] for snapshot in items]
+    session.show({"items": items}, lambda out: out.print_table(build_table(["id", "made", "site"], rows)))
 
 
-def _left_out_lines(left_out: list[LeftOut]) -> list[str]:
+def _describe_exclusions(left_out: list[BackupOmission]) -> list[str]:
     lines = ["not in the backup:"] if left_out else []
-    for one in left_out:
-        paths, more = ", ".join(one["paths"][:PATHS_SHOWN]), len(one["paths"]) - PATHS_SHOWN
+    for exclusion in left_out:
+        paths, more = ", ".join(exclusion["paths"][:PATHS_SHOWN]), len(exclusion["paths"]) - PATHS_SHOWN
         rest = f" and {more} more, which --json lists" if more > 0 else ""
-        lines.append(f"  {one['what']}" + (f" ({paths}{rest})" if paths else ""))
+        lines.append(f"  {exclusion['what']}" + (f" ({paths}{rest})" if paths else ""))
     return lines
 
 
-def site_open(session: Session) -> None:
+def set_up_django_for_site(session: Session) -> None:
     """Set up Django for the home. Refuse a home without a site, in which Django would create secrets."""
     if not session.home.path("secrets").is_dir():
         raise Refusal(

@@ -22,15 +22,15 @@ from deployments.rules.states import TERMINAL
 from deployments.spec.formats.answers import Reason
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, Output
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.show import next_step
-from dmsweb.cli.deployment.waiting import wait_for
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.show import print_suggested_action
+from dmsweb.cli.deployment.waiting import wait_for_deployment
 from dmsweb.cli.launch.site import DEFAULT_PORT, read_port_variable
-from dmsweb.launch import control, optional
-from dmsweb.launch.environment import own_folder
-from dmsweb.launch.listen import listening
-from dmsweb.launch.report import StartFault
-from dmsweb.pages.wording.rules.terms import in_page_words
+from dmsweb.launch import control, p2p_packages
+from dmsweb.launch.environment import get_venv_folder
+from dmsweb.launch.listen import open_listener
+from dmsweb.launch.report import StartupError
+from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
 
 EXAMPLES = ROOT / "examples"
 MEMORY_DIVISOR = 4
@@ -47,7 +47,7 @@ DOCKER_FOR_USER = (
 REMOTE_VARIABLES = ("DMS_URL", "DMS_TOKEN")
 
 
-class Result(TypedDict):
+class DemoResult(TypedDict):
     """The document that `--json` prints. `url` is the login link."""
 
     status: str
@@ -60,12 +60,12 @@ class Result(TypedDict):
     url: str
 
 
-@verb("demo", help="Start a site, deploy an example and show the result.")
+@cli_command("demo", help="Start a site, deploy an example and show the result.")
 @click.option("--once", is_flag=True, help="Stop the site afterwards, unless it was running before.")
 def demo(session: Session, once: bool) -> None:
     """Start the site, onboard, deploy the example, and show its log and a login link."""
     _use_local_site(session)
-    was_running = bool(control.status(session.home)["ready"])
+    was_running = bool(control.read_site_status(session.home)["ready"])
     with ExitStack() as handlers, ExitStack() as cleanup:
         for number in (signal.SIGTERM, signal.SIGHUP):
             if signal.getsignal(number) is signal.SIG_DFL:  # under nohup, SIGHUP stays ignored
@@ -73,7 +73,7 @@ def demo(session: Session, once: bool) -> None:
                 handlers.callback(signal.signal, number, signal.SIG_DFL)
         if not was_running:
             _start_site(session, cleanup, once=once)
-        executor = _executor(_node(session)["executors"], was_running=was_running)
+        executor = _choose_executor(_wait_for_node(session)["executors"], was_running=was_running)
         _onboard(session)
         result = _run_example(session, executor, cleanup)
         completed = result["status"] == "Completed"
@@ -89,47 +89,49 @@ def demo(session: Session, once: bool) -> None:
 
 
 def _start_site(session: Session, cleanup: ExitStack, *, once: bool) -> None:
-    from dmsweb.cli.launch.up import admin_lines, bring_up, end_start  # slow to import
+    from dmsweb.cli.launch.up import abort_start, describe_first_login, start_site_and_wait  # slow to import
 
     session.output.log("starting the site")
-    port = 0 if once or _port_taken(session) else read_port_variable()
+    port = 0 if once or _is_default_port_taken(session) else read_port_variable()
     if port is None:
-        port = control.remembered_port(session.home) or DEFAULT_PORT
-    started, created = bring_up(session.home, "127.0.0.1", port, detach=not once)
-    cleanup.callback(end_start, started)
+        port = control.read_last_port(session.home) or DEFAULT_PORT
+    started, created = start_site_and_wait(session.home, "127.0.0.1", port, detach=not once)
+    cleanup.callback(abort_start, started)
     if created:
-        session.output.log(admin_lines(created["admin"])[0])  # nothing shows the password a second time
+        session.output.log(
+            describe_first_login(created["admin"])[0]
+        )  # nothing shows the password a second time
 
 
 def _install_libp2p() -> None:
     """Install what `./dms` has left out to show the result sooner. The running site notices the packages."""
-    folder = own_folder(ROOT)
+    folder = get_venv_folder(ROOT)
     if Path(sys.prefix) == folder:  # any other environment is the user's
-        optional.network_ensure(folder, ROOT)
+        p2p_packages.ensure_installed(folder, ROOT)
 
 
 def _use_local_site(session: Session) -> None:
     remote = session.url
-    session.here("the demo")
+    session.use_local_site("the demo")
     for name in REMOTE_VARIABLES:
         os.environ.pop(name, None)
     if remote:
         session.output.log(f"ignoring DMS_URL ({remote}): the demo uses a site on this machine")
 
 
-def _port_taken(session: Session) -> bool:
+def _is_default_port_taken(session: Session) -> bool:
     """Return whether the default port is to be used but another program has it."""
-    if os.environ.get("DMS_PORT") or control.remembered_port(session.home):
+    if os.environ.get("DMS_PORT") or control.read_last_port(session.home):
         return False
     try:
-        listening("127.0.0.1", DEFAULT_PORT).close()
-    except StartFault:
+        open_listener("127.0.0.1", DEFAULT_PORT).close()
+    except StartupError:
         session.output.log(f"port {DEFAULT_PORT} is in use; taking a free one")
         return True
     return False
 
 
-def _executor(reported: Mapping[str, answers.ExecutorReport], *, was_running: bool) -> str:
+def _choose_executor(reported: Mapping[str, answers.ExecutorReport], *, was_running: bool) -> str:
     """Return the executor for the example. Refusal with one step that helps if the node has none."""
     docker, sandbox = reported.get("docker", {}), reported.get("process", {})
     if docker.get("available"):
@@ -166,24 +168,24 @@ def _onboard(session: Session) -> None:
         )
 
 
-def _run_example(session: Session, executor: str, cleanup: ExitStack) -> Result:
+def _run_example(session: Session, executor: str, cleanup: ExitStack) -> DemoResult:
     file = EXAMPLES / ("hello.yaml" if executor == "docker" else "hello-process.yaml")
     session.output.log(f"deploying {file.relative_to(EXAMPLES.parent)}")
     submitted = time.time()
-    from dmsweb.cli.deployment.reading import (
-        ensemble_text,
-    )  # loading the parser takes as long as all the rest
+    from dmsweb.cli.deployment.ensemble_file import (
+        read_valid_ensemble_text,  # loading the parser takes as long as all the rest
+    )
 
-    created = session.call("/dms/node/deployment/new", {"Ensemble": ensemble_text(str(file))})
+    created = session.call("/dms/node/deployment/new", {"Ensemble": read_valid_ensemble_text(str(file))})
     cleanup.callback(_stop_example, session, created["EnsembleID"])
-    document = wait_for(session, created["EnsembleID"], RUN_TIMEOUT_S)
+    document = wait_for_deployment(session, created["EnsembleID"], RUN_TIMEOUT_S)
     running = document["running_at"]
     return {
         "status": document["status"],
         "reason": document["reason"],
         "reasons": document["reasons"],
         "executor": executor,
-        "log": _log(session, document["id"]),
+        "log": _fetch_log(session, document["id"]),
         "submit_to_running_s": round(datetime.fromisoformat(running).timestamp() - submitted, 3)
         if running
         else None,
@@ -202,20 +204,20 @@ def _stop_example(session: Session, deployment_id: str) -> None:
                 time.sleep(POLL_S)
 
 
-def _log(session: Session, deployment_id: str) -> str:
+def _fetch_log(session: Session, deployment_id: str) -> str:
     """Return the example's log. It is empty if the example was not placed; then the reasons say why."""
     try:
-        answer = session.call(
+        response = session.call(
             "/dms/node/deployment/logs", {"EnsembleID": deployment_id, "AllocationName": ""}
         )
     except Refusal as refusal:
         if refusal.code != "not_found":
             raise
         return ""
-    return answer["Stdout"]
+    return response["Stdout"]
 
 
-def _node(session: Session) -> answers.Node:
+def _wait_for_node(session: Session) -> answers.Node:
     """Return the site's node as soon as its worker has reported its executors."""
     limit = time.monotonic() + FACTS_TIMEOUT_S
     while True:
@@ -229,19 +231,19 @@ def _node(session: Session) -> answers.Node:
 
 
 def _create_login_link(session: Session) -> str:
-    done = subprocess.run(
+    completed = subprocess.run(
         [sys.executable, "-P", "-m", "dmsweb.cli", "people", "login-link", "--json"],
         env={**os.environ, "DMS_HOME": str(session.home.root)},
         stdout=subprocess.PIPE,
         text=True,
         check=False,
     )
-    if done.returncode:
-        raise _forwarded(done.stdout, f"{DMS} people login-link")
-    return str(json.loads(done.stdout)["login_url"])
+    if completed.returncode:
+        raise _parse_forwarded_refusal(completed.stdout, f"{DMS} people login-link")
+    return str(json.loads(completed.stdout)["login_url"])
 
 
-def _forwarded(stdout: str, command: str) -> Refusal:
+def _parse_forwarded_refusal(stdout: str, command: str) -> Refusal:
     """Return the refusal for a problem document that another verb printed."""
     try:
         document = json.loads(stdout)
@@ -252,18 +254,18 @@ def _forwarded(stdout: str, command: str) -> Refusal:
     return Refusal(code, detail, hint=str(document.get("hint", "")))
 
 
-def _print_result(out: Output, answer: Result) -> None:
-    line = out.line
-    if answer["status"] == "Completed" or answer["log"]:
-        line(f"\n{answer['status']} with the {answer['executor']} executor; its log:\n")
-        line(answer["log"])
-    if answer["status"] != "Completed":
-        why = in_page_words(answer["reason"]) or "the reason is not known yet"
-        line(f"\nthe example is {answer['status']}, not Completed: {why}")
-        next_step(out, answer["reasons"])
-    if answer["submit_to_running_s"] is not None:
-        line(f"time from submit to running: {answer['submit_to_running_s']} s")
-    if answer["url"]:
-        line(f"open the dashboard (the link works once): {answer['url']}")
+def _print_result(out: Output, result: DemoResult) -> None:
+    line = out.print_line
+    if result["status"] == "Completed" or result["log"]:
+        line(f"\n{result['status']} with the {result['executor']} executor; its log:\n")
+        line(result["log"])
+    if result["status"] != "Completed":
+        reason = translate_to_ui_terms(result["reason"]) or "the reason is not known yet"
+        line(f"\nthe example is {result['status']}, not Completed: {reason}")
+        print_suggested_action(out, result["reasons"])
+    if result["submit_to_running_s"] is not None:
+        line(f"time from submit to running: {result['submit_to_running_s']} s")
+    if result["url"]:
+        line(f"open the dashboard (the link works once): {result['url']}")
         line(f"stop the site with {DMS} site down")
     line(f"{DMS} doctor shows what else this machine can run, and what to install for it")

@@ -37,8 +37,8 @@ def describe_running_work(goodbye: answers.GoodbyeResponse) -> Iterator[str]:
         else:
             heading = f"still running on {work['Machine']}, for up to {limit}"
         names[heading].append(work["Name"])
-    for heading, listed in names.items():
-        more = f" and {len(listed) - NAMES_SHOWN} more" if len(listed) > NAMES_SHOWN else ""
-        yield f"{heading}: {', '.join(listed[:NAMES_SHOWN])}{more}"
+    for heading, deployments in names.items():
+        more = f" and {len(deployments) - NAMES_SHOWN} more" if len(deployments) > NAMES_SHOWN else ""
+        yield f"{heading}: {', '.join(deployments[:NAMES_SHOWN])}{more}"
     if goodbye["Informed"]:
         yield f"told {', '.join(goodbye['Informed'])} that this site is offline"

@@ -10,8 +10,8 @@ from typing import Any
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
-from dmsweb.launch.hosts.kit import kit_unpack
-from dmsweb.launch.shared import Shared
+from dmsweb.launch.hosts.kit import unpack_host_kit
+from dmsweb.launch.site_addresses import SharedAddresses
 from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import Handle
 from node.actors.rules.inboxes import REPLY_TO, parse_signed_reply
@@ -25,7 +25,7 @@ from workers.transport.https import HttpsTransport
 TIMEOUT_S = 20.0
 
 
-def redeem(text: str, progress: Callable[[str], object], home: Home) -> Shared:
+def redeem_worker_invitation(text: str, progress: Callable[[str], object], home: Home) -> SharedAddresses:
     """Return the addresses that the site shares with this machine. Raises Refusal if the link or the site refuses.
 
     If the link invites a host, `home` gets the site's keys.
@@ -40,16 +40,18 @@ def redeem(text: str, progress: Callable[[str], object], home: Home) -> Shared:
         )
     key = rules.generate_exchange_key()
     progress(f"asking {link.name} at {link.addresses[0]}")
-    given = rules.unseal_worker_credentials(_ask(link, rules.format_public_key_hex(key)), key, link.holder)
-    site = Shared(str(given["database_url"]), str(given["redis_url"]), host_did=link.did)
-    if "host" in given:
-        kit_unpack(home, given["host"], site)
+    unsealed = rules.unseal_worker_credentials(
+        _request_sealed_addresses(link, rules.format_public_key_hex(key)), key, link.holder
+    )
+    site = SharedAddresses(str(unsealed["database_url"]), str(unsealed["redis_url"]), host_did=link.did)
+    if "host" in unsealed:
+        unpack_host_kit(home, unsealed["host"], site)
     return site
 
 
-def _ask(link: InvitationLink, public: str) -> dict[str, Any]:
+def _request_sealed_addresses(link: InvitationLink, public: str) -> dict[str, Any]:
     nonce = time.time_ns()
-    question = compose_envelope(
+    request = compose_envelope(
         to=Handle.from_did(link.did),
         behavior=WORKER_REDEEM_CAPABILITY,
         sender=Handle.from_key(link.key.public),
@@ -60,23 +62,23 @@ def _ask(link: InvitationLink, public: str) -> dict[str, Any]:
     ).sign(link.key)
     transport, failures = HttpsTransport(), []
     # This machine has no libp2p host yet, so addresses of libp2p are no use.
-    for address in (one for one in link.addresses if not is_multiaddr(one)):
+    for address in (candidate for candidate in link.addresses if not is_multiaddr(candidate)):
         try:
             place = append_certificate_pin(address, link.tls)
-            data = transport.send_envelope(question.to_json(), place, "invoke", TIMEOUT_S, TIMEOUT_S)
-        except Unreachable as fault:
-            failures.append(fault.detail)
-            if not fault.again:
+            data = transport.send_envelope(request.to_json(), place, "invoke", TIMEOUT_S, TIMEOUT_S)
+        except Unreachable as error:
+            failures.append(error.detail)
+            if not error.again:
                 break
             continue
-        return _answered(data, question, link)
+        return _verify_reply(data, request, link)
     raise Unreachable("answer", "; ".join(failures))
 
 
-def _answered(data: bytes, question: Envelope, link: InvitationLink) -> dict[str, Any]:
-    reply, said = parse_signed_reply(data)
-    if reply.sender.public_key != question.to.public_key or reply.behavior != question.reply_to:
+def _verify_reply(data: bytes, request: Envelope, link: InvitationLink) -> dict[str, Any]:
+    reply, payload = parse_signed_reply(data)
+    if reply.sender.public_key != request.to.public_key or reply.behavior != request.reply_to:
         raise Unreachable("http", f"another site than {link.did} answers at this address")
-    if not isinstance(said, dict) or str(said.get("type", "")).startswith("urn:dms:problem:"):
-        raise RefusedThere(said if isinstance(said, dict) else json.loads("{}"), link.name, signed=True)
-    return said
+    if not isinstance(payload, dict) or str(payload.get("type", "")).startswith("urn:dms:problem:"):
+        raise RefusedThere(payload if isinstance(payload, dict) else json.loads("{}"), link.name, signed=True)
+    return payload

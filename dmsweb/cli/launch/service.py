@@ -11,14 +11,14 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import confirm_warnings, show_warnings
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.session import Session, cli_command
 
 
-@verb(
+@cli_command(
     "install",
     help="Install the site as a service of this machine, which starts with it; or with --join LINK make this "
     "machine a node of a site on another machine. Needs root and systemd.",
-    here=True,
+    local_only=True,
 )
 @click.option(
     "--address",
@@ -46,7 +46,7 @@ def install(
     session: Session, address: str, database: IO[str] | None, port: int, link: str, node: str
 ) -> None:
     """Install the service, wait until it is ready, and show how to go on."""
-    from dmsweb.launch.service.installation import Options, install
+    from dmsweb.launch.service.installation import InstallOptions, install
 
     if link and address:
         raise click.UsageError(
@@ -54,44 +54,46 @@ def install(
         )
     if database and not address:
         raise click.UsageError("--database needs --address")
-    options = Options(address, port, link, node, database.read().strip() if database else "")
-    answer = _done(lambda: install(options, session.output.log))
+    options = InstallOptions(address, port, link, node, database.read().strip() if database else "")
+    report = _run_install_step(lambda: install(options, session.output.log))
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         if link:
-            out.line(f"ready: this machine is the node {answer['node']} of the site")
-            out.line(
-                f"to offer a part of it, run sudo dms onboard --node {answer['node']} .. at the site's host node"
+            out.print_line(f"ready: this machine is the node {report['node']} of the site")
+            out.print_line(
+                f"to offer a part of it, run sudo dms onboard --node {report['node']} .. at the site's host node"
             )
         else:
-            out.line(f"ready: {answer['url']}")
+            out.print_line(f"ready: {report['url']}")
             minutes = NUMBERS.login_link_lifetime_s / 60
-            out.line(f"log in as admin, once within {minutes:g} minutes: {answer['login']}")
-            out.line("later: sudo dms user login-link")
+            out.print_line(f"log in as admin, once within {minutes:g} minutes: {report['login']}")
+            out.print_line("later: sudo dms user login-link")
             if address:
-                out.line("the next machine: sudo dms invite --worker prints the command for it")
-        if "lacks" in answer:
-            out.line(answer["lacks"])
+                out.print_line("the next machine: sudo dms invite --worker prints the command for it")
+        if "lacks" in report:
+            out.print_line(report["lacks"])
 
-    session.show(answer, people)
+    session.show(report, render)
 
 
-@verb(
+@cli_command(
     "upgrade",
     help="Bring the installed service to the release of this command, with its data; its other machines follow. "
     "If the new release does not start, the old one continues. Needs root.",
-    here=True,
+    local_only=True,
 )
 def upgrade(session: Session) -> None:
     """Replace the release of the service, and wait until it is ready."""
     from dmsweb.launch.service.installation import upgrade
 
-    answer = _done(lambda: upgrade(session.output.log))
-    session.show(answer, f"the service runs release {answer['release']} (before: {answer['before']})")
+    report = _run_install_step(lambda: upgrade(session.output.log))
+    session.show(report, f"the service runs release {report['release']} (before: {report['before']})")
 
 
-@verb(
-    "uninstall", help="Remove the service. Its data stays in /var/lib/dms unless --purge is given.", here=True
+@cli_command(
+    "uninstall",
+    help="Remove the service. Its data stays in /var/lib/dms unless --purge is given.",
+    local_only=True,
 )
 @click.option("--purge", is_flag=True, help="Delete the data, the workloads, the database and the user, too.")
 @click.option("--yes", is_flag=True, help="Do not ask before data is deleted.")
@@ -105,13 +107,13 @@ def uninstall(session: Session, purge: bool, yes: bool) -> None:
         click.confirm("Delete the site with its keys, deployments and volumes?", abort=True, err=True)
     else:
         confirm_warnings(session, warnings)
-    answer = _done(lambda: uninstall(session.output.log, purge=purge))
-    session.show(answer, "removed" if purge else f"removed; the data is in {answer['home']}")
+    report = _run_install_step(lambda: uninstall(session.output.log, purge=purge))
+    session.show(report, "removed" if purge else f"removed; the data is in {report['home']}")
 
 
-def _done(work: Any) -> dict[str, Any]:
+def _run_install_step(work: Any) -> dict[str, Any]:
     try:
-        answer: dict[str, Any] = work()
-    except OSError as fault:
-        raise Refusal("cannot_install", str(fault), status=500) from None
-    return answer
+        report: dict[str, Any] = work()
+    except OSError as error:
+        raise Refusal("cannot_install", str(error), status=500) from None
+    return report

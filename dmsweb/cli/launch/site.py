@@ -17,15 +17,15 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS, INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.lacking import if_answered
-from dmsweb.cli.common.output import EXIT_FAILED, Output, table
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.optional_requests import warn_on_refusal
+from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
+from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.launch.goodbye import announce_shutdown
 from dmsweb.launch import control
-from dmsweb.launch.doctor import backups, examine, firewall, hosts, setups
-from dmsweb.launch.doctor.check import Check, run_checks
-from dmsweb.launch.doctor.sandbox import judged
-from dmsweb.launch.processes.recipes import PROCESSES_MAX, kind_of
+from dmsweb.launch.doctor import backups, firewall, hosts, run_machine_checks, setups
+from dmsweb.launch.doctor.check import CheckResult, run_checks
+from dmsweb.launch.doctor.sandbox import build_sandbox_result
+from dmsweb.launch.processes.recipes import PROCESSES_MAX, parse_process_kind
 from node.machine.rules.gpu_state import GpuState, GpuStatus
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
@@ -46,10 +46,10 @@ BENCH_COLUMNS = {
 }
 
 
-@verb(
+@cli_command(
     "up",
     help="Start the site and keep it running until Ctrl-C, or in the background with --detach.",
-    here=True,
+    local_only=True,
 )
 @click.option(
     "--port",
@@ -81,43 +81,49 @@ def up(
     workers: int | None,
 ) -> None:
     """Start the site unless it runs, wait until it is ready, and show what the machine lacks."""
-    from dmsweb.cli.launch.up import admin_lines, bring_up, lacks, lines, stay
+    from dmsweb.cli.launch.up import (
+        describe_failed_checks,
+        describe_first_login,
+        list_failed_checks,
+        run_in_foreground,
+        start_site_and_wait,
+    )
 
     home = session.home
-    before = control.status(home)
-    _counts_set({"web": web, "worker": workers}, [entry["name"] for entry in before["processes"]])
+    before = control.read_site_status(home)
+    _set_process_counts({"web": web, "worker": workers}, [entry["name"] for entry in before["processes"]])
     if before["ready"]:
         session.show(before, f"already running: {before['url']}")
         return
     if port is None:
         port = read_port_variable()
     if port is None:
-        port = control.remembered_port(home) or DEFAULT_PORT
+        port = control.read_last_port(home) or DEFAULT_PORT
     if before["did"] is None:
-        _name_set(name, ask=not session.json)
-    started, found = bring_up(home, bind, port, detach=detach)
-    notes = admin_lines(found["admin"]) if found else []
-    missing = lacks(home)
-    document = {**control.status(home), **found}
+        _set_site_name(name, ask=not session.json)
+    started, first_start = start_site_and_wait(home, bind, port, detach=detach)
+    notes = describe_first_login(first_start["admin"]) if first_start else []
+    missing = list_failed_checks(home)
+    document = {**control.read_site_status(home), **first_start}
 
-    def people(out: Output) -> None:
-        for text in (f"ready: {document['url']}", *notes, *lines(missing)):
-            out.line(text)
+    def render(out: Output) -> None:
+        for text in (f"ready: {document['url']}", *notes, *describe_failed_checks(missing)):
+            out.print_line(text)
 
     if detach or session.json:
-        session.show(document, people)
+        session.show(document, render)
     if not detach:
-        session.exit(stay(home, started, notes, missing, quiet=session.json))
+        session.exit(run_in_foreground(home, started, notes, missing, quiet=session.json))
 
 
-def _counts_set(counts: Mapping[str, int | None], running: Sequence[str]) -> None:
+def _set_process_counts(counts: Mapping[str, int | None], running: Sequence[str]) -> None:
     """Hand the numbers of processes to the supervisor. Refuse if the site runs with others."""
     for kind, count in counts.items():
-        has = sum(kind_of(name) == kind for name in running)
-        if count and has and count != has:
+        running_count = sum(parse_process_kind(name) == kind for name in running)
+        if count and running_count and count != running_count:
             raise Refusal(
                 "already_running",
-                f"the site runs already, and the number of its {kind} processes is {has}, not {count}",
+                f"the site runs already, and the number of its {kind} processes is {running_count}, not {count}",
                 status=409,
                 hint=f"{DMS} down, then start it again; its workloads continue meanwhile",
             )
@@ -125,7 +131,7 @@ def _counts_set(counts: Mapping[str, int | None], running: Sequence[str]) -> Non
             os.environ[f"DMS_{kind.upper()}_PROCESSES"] = str(count)
 
 
-def _name_set(name: str | None, *, ask: bool) -> None:
+def _set_site_name(name: str | None, *, ask: bool) -> None:
     """Hand the name of a new site to the process that creates it. Ask for it if somebody sits at a terminal."""
     if name is None and SITE_NAME not in os.environ and ask and sys.stdin.isatty() and sys.stderr.isatty():
         name = click.prompt("Name of this site, for people and other sites", default=gethostname(), err=True)
@@ -141,43 +147,47 @@ def read_port_variable() -> int | None:
     return int(text) if text else None
 
 
-@verb("down", help="Stop all processes of the site. Its workloads keep running.", here=True)
+@cli_command("down", help="Stop all processes of the site. Its workloads keep running.", local_only=True)
 def down(session: Session) -> None:
     """Ask the processes to stop, and wait until they have ended."""
     goodbye = announce_shutdown(session)
     stopped = control.stop(session.home)
-    said = f"the site in {session.home.root} {'is stopped' if stopped else 'was not running'}"
-    session.show({"stopped": stopped}, "\n".join([said, *goodbye]))
+    message = f"the site in {session.home.root} {'is stopped' if stopped else 'was not running'}"
+    session.show({"stopped": stopped}, "\n".join([message, *goodbye]))
 
 
-@verb("status", help="Show the site's processes and identity, even while it is down.", here=True)
+@cli_command("status", help="Show the site's processes and identity, even while it is down.", local_only=True)
 def status(session: Session) -> None:
-    document = control.status(session.home)
-    nodes = _nodes(session, document)
+    document = control.read_site_status(session.home)
+    nodes = _fetch_nodes(session, document)
     document["draining"] = [item["name"] for item in nodes if item["draining_at"]]
     document["places"] = {item["name"]: {"place": item["place"], **item["located"]} for item in nodes}
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         for name in document["draining"]:
-            out.line(f"{name} is draining and takes no new work; {DMS} drain --off ends that")
+            out.print_line(f"{name} is draining and takes no new work; {DMS} drain --off ends that")
         state = "ready" if document["ready"] else "starting" if document["running"] else "down"
         state = "incomplete" if document["missing"] else state
         release = f"  version {document['version']}" if document["version"] else ""
-        out.line(f"{state}  {document['url'] or ''}  home {document['home']}{release}".replace("    ", "  "))
-        out.line(f"{document['did'] or 'no identity yet'}  {document['peer_id'] or ''}")
+        out.print_line(
+            f"{state}  {document['url'] or ''}  home {document['home']}{release}".replace("    ", "  ")
+        )
+        out.print_line(f"{document['did'] or 'no identity yet'}  {document['peer_id'] or ''}")
         if document["leads"] is not None:
-            out.line("this host leads the site" if document["leads"] else "another host leads the site")
-        for name, found in document["places"].items():
-            place = ", ".join(found["place"].values()) or "location unknown"
-            out.line(f"{name}: {place} ({found['from']}: {found['detail']}) {found.get('hint', '')}".rstrip())
+            out.print_line("this host leads the site" if document["leads"] else "another host leads the site")
+        for name, location in document["places"].items():
+            place = ", ".join(location["place"].values()) or "location unknown"
+            out.print_line(
+                f"{name}: {place} ({location['from']}: {location['detail']}) {location.get('hint', '')}".rstrip()
+            )
         for name, command in document["missing"].items():
-            out.line(f"no {name} process runs; start one with: {command}")
+            out.print_line(f"no {name} process runs; start one with: {command}")
         if document["late_s"] >= NUMBERS.late_shown_s:
-            out.line(
+            out.print_line(
                 f"periodic work is {format_time_span(document['late_s'])} late, so the machine may be busy"
             )
         if document["network"]:
-            out.line(f"no libp2p network: {document['network']}")
+            out.print_line(f"no libp2p network: {document['network']}")
         rows = [
             [
                 entry["name"],
@@ -189,51 +199,51 @@ def status(session: Session) -> None:
             for entry in document["processes"]
         ]
         if rows:
-            out.table(table(["process", "state", "restarts", "pid", "memory"], rows))
+            out.print_table(build_table(["process", "state", "restarts", "pid", "memory"], rows))
 
-    session.show(document, people)
+    session.show(document, render)
 
 
-def _nodes(session: Session, document: dict[str, Any]) -> list[answers.Node]:
+def _fetch_nodes(session: Session, document: dict[str, Any]) -> list[answers.Node]:
     if not document["ready"] or session.url:
         return []
-    with if_answered(session.output, "the machines of the site are not known"):
+    with warn_on_refusal(session.output, "the machines of the site are not known"):
         return session.get("/nodes/")["items"]
     return []
 
 
-def _sandbox_of_site(session: Session) -> Check | None:
+def _check_site_sandbox(session: Session) -> CheckResult | None:
     """Return the running site's own check of the sandbox, or None.
 
     A system service and this shell may have different permissions, so a check made here can differ from it.
     """
-    document = control.status(session.home)
-    node = next((item for item in _nodes(session, document) if item["did"] == document["did"]), None)
-    found = (node or {"executors": {}})["executors"].get("process")
-    if not found:
+    document = control.read_site_status(session.home)
+    node = next((item for item in _fetch_nodes(session, document) if item["did"] == document["did"]), None)
+    report = (node or {"executors": {}})["executors"].get("process")
+    if not report:
         return None
-    return judged(
-        bool(found["available"]),
-        f"the running site: {found['detail']}",
-        found.get("hint", ""),
-        polled=bool(found.get("unlimited")),
+    return build_sandbox_result(
+        bool(report["available"]),
+        f"the running site: {report['detail']}",
+        report.get("hint", ""),
+        polled=bool(report.get("unlimited")),
     )
 
 
-def _firewall_of_site(session: Session) -> Check:
+def _check_site_firewall(session: Session) -> CheckResult:
     """Return the last proof of this machine's node."""
-    document = control.status(session.home)
+    document = control.read_site_status(session.home)
     if not document["ready"] or session.url:
-        return Check(firewall.NAME, True, "the node proves it while it runs")
+        return CheckResult(firewall.NAME, True, "the node proves it while it runs")
     try:
-        return firewall.proved(session.call("/dms/firewall/status", {"Node": document["did"]}))
+        return firewall.check_firewall_status(session.call("/dms/firewall/status", {"Node": document["did"]}))
     except Refusal as refusal:
-        return Check(firewall.NAME, True, f"the site does not tell: {refusal.detail}")
+        return CheckResult(firewall.NAME, True, f"the site does not tell: {refusal.detail}")
 
 
 def _read_gpu_states(session: Session) -> list[GpuState] | None:
     """Return the states of this machine's cards; None unless its running site tells them."""
-    document = control.status(session.home)
+    document = control.read_site_status(session.home)
     if not document["ready"] or session.url:
         return None
     try:
@@ -246,31 +256,33 @@ def _read_gpu_states(session: Session) -> list[GpuState] | None:
     ]
 
 
-def _backups_of_site(session: Session) -> Check:
+def _check_site_backups(session: Session) -> CheckResult:
     """Return how the backups of the running site stand."""
-    if control.status(session.home)["ready"] and not session.url:
-        with if_answered(session.output, "the state of the backups is not known"):
-            return backups.standing(session.call("/dms/backup/status"))
-    return backups.standing(None)
+    if control.read_site_status(session.home)["ready"] and not session.url:
+        with warn_on_refusal(session.output, "the state of the backups is not known"):
+            return backups.check_backup_status(session.call("/dms/backup/status"))
+    return backups.check_backup_status(None)
 
 
-def _hosts_of_site(session: Session) -> list[Check]:
+def _check_site_hosts(session: Session) -> list[CheckResult]:
     """Return whether a site with several hosts would outlive each of them."""
-    document = control.status(session.home)
+    document = control.read_site_status(session.home)
     if document["ready"] and document["leads"] is not None and document["url"] and not session.url:
-        with if_answered(session.output, "the state of the hosts is not known"):
-            return hosts.survival(session.call("/dms/node/hosts/list"))
+        with warn_on_refusal(session.output, "the state of the hosts is not known"):
+            return hosts.check_host_redundancy(session.call("/dms/node/hosts/list"))
     return []
 
 
-@verb("doctor", help="Check what this machine lacks, what effect that has, and how to fix it.", here=True)
+@cli_command(
+    "doctor", help="Check what this machine lacks, what effect that has, and how to fix it.", local_only=True
+)
 @click.option("--gpu", "compute", is_flag=True, help="Also run a small computation on each free NVIDIA card.")
 def doctor(session: Session, compute: bool) -> None:
     """Examine the machine. Exit with code 1 only if the site cannot start."""
     from dmsweb.launch.doctor import trial  # it loads the executor, which the other commands do not need
 
-    overrides = {check.name: check for check in run_checks({"sandbox": lambda: _sandbox_of_site(session)})}
-    checks = [overrides.get(check.name, check) for check in examine(session.home)]
+    overrides = {check.name: check for check in run_checks({"sandbox": lambda: _check_site_sandbox(session)})}
+    checks = [overrides.get(check.name, check) for check in run_machine_checks(session.home)]
     checks += run_checks(
         {
             "snap": setups.check_snap,
@@ -279,26 +291,26 @@ def doctor(session: Session, compute: bool) -> None:
             "ufw": setups.check_ufw,
             trial.NAME: lambda: trial.check_container(session.home),
             "gpu_cards": lambda: trial.check_cards(session.home, _read_gpu_states(session), compute=compute),
-            firewall.NAME: lambda: _firewall_of_site(session),
-            backups.NAME: lambda: _backups_of_site(session),
-            "hosts": lambda: _hosts_of_site(session),
+            firewall.NAME: lambda: _check_site_firewall(session),
+            backups.NAME: lambda: _check_site_backups(session),
+            "hosts": lambda: _check_site_hosts(session),
         }
     )
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         for check in checks:
-            out.line(f"{'ok ' if check.ok else '-- '} {check.name:<16} {check.detail}")
+            out.print_line(f"{'ok ' if check.ok else '-- '} {check.name:<16} {check.detail}")
             if not check.ok:
-                out.line(f"{'':20} effect: {check.cost}")
-                out.line(f"{'':20} fix:    {check.hint}")
+                out.print_line(f"{'':20} effect: {check.cost}")
+                out.print_line(f"{'':20} fix:    {check.hint}")
 
     unfit = any(check.needed and not check.ok for check in checks)
-    session.show({"ok": not unfit, "checks": [check.document() for check in checks]}, people)
+    session.show({"ok": not unfit, "checks": [check.document() for check in checks]}, render)
     if unfit:
         session.exit(EXIT_FAILED)
 
 
-@verb(
+@cli_command(
     "test",
     help="Run the quick test suite of a checkout. Arguments go to pytest; CONTRIBUTING.md has more options.",
     context_settings={"ignore_unknown_options": True},
@@ -306,41 +318,43 @@ def doctor(session: Session, compute: bool) -> None:
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def test(session: Session, arguments: tuple[str, ...]) -> None:
     """Become the checkout's test launcher, so that it gets Ctrl-C and gives the exit code."""
-    _checkout_only()
+    _require_checkout()
     os.chdir(ROOT)
     os.execv(sys.executable, [sys.executable, "-m", "tests.launcher", *arguments])  # noqa: S606
 
 
-@verb("bench", help="Run all benchmarks, or those named, and compare the results with reference figures.")
+@cli_command(
+    "bench", help="Run all benchmarks, or those named, and compare the results with reference figures."
+)
 @click.argument("names", nargs=-1)
 @click.option("--seed", type=int, help="Seed of benchmarks with random events, such as chaos.")
 @click.option("--release", help="Commit, tag or .tar.gz file with which the benchmark `release` compares.")
 def bench(session: Session, names: tuple[str, ...], seed: int | None, release: str | None) -> None:
     """Run the package `bench` in a separate process and show its results."""
-    from dmsweb.launch.environment import ensure
+    from dmsweb.launch.environment import ensure_requirements
 
-    _checkout_only()
+    _require_checkout()
 
     # Some benchmarks use helpers of the tests, which need the development packages.
-    ensure(Path(sys.prefix), ROOT, "requirements/dev.txt")
+    ensure_requirements(Path(sys.prefix), ROOT, "requirements/dev.txt")
     command = [sys.executable, "-m", "bench", *names, "--json"]
     if seed is not None:
         command += ["--seed", str(seed)]
     if release:
         command.append(f"--release={Path(release).absolute() if Path(release).is_file() else release}")
-    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
-    document: dict[str, Any] = json.loads(done.stdout or '{"results": []}')
+    completed = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+    document: dict[str, Any] = json.loads(completed.stdout or '{"results": []}')
 
-    def people(out: Output) -> None:
-        rows = [[_cell(item[name]) for name in BENCH_COLUMNS] for item in document["results"]]
-        out.table(table(list(BENCH_COLUMNS.values()), rows))
+    def render(out: Output) -> None:
+        rows = [[_format_cell(item[name]) for name in BENCH_COLUMNS] for item in document["results"]]
+        out.print_table(build_table(list(BENCH_COLUMNS.values()), rows))
 
-    session.show(document, people)
-    if done.returncode:
+    session.show(document, render)
+    if completed.returncode:
         session.exit(EXIT_FAILED)
 
 
-def _checkout_only() -> None:
+def _require_checkout() -> None:
     if INSTALLED:
         raise Refusal(
             "no_checkout",
@@ -349,7 +363,7 @@ def _checkout_only() -> None:
         )
 
 
-def _cell(value: object) -> str:
+def _format_cell(value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, float):

@@ -7,21 +7,21 @@ from typing import Any
 import click
 
 from capabilities.config.numbers import NUMBERS
-from dmsweb.cli.common.output import Output, table
-from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.testbed import bed, engine, site
 from dmsweb.testbed import release as releases
 from dmsweb.testbed.rules import links
-from dmsweb.testbed.rules.plan import HOSTS, SITES_MAX, WORKERS_MAX, nats_parse
-from dmsweb.testbed.state import State, folder_of, load, loaded, locked
+from dmsweb.testbed.rules.plan import HOSTS, SITES_MAX, WORKERS_MAX, parse_nat_options
+from dmsweb.testbed.state import BedState, get_testbed_folder, load, lock_testbed, require_running_testbed
 
-testbed = verbs(
+testbed = create_command_group(
     "testbed", help="Run real sites in network namespaces of this machine, to test failures; needs root."
 )
 DELAY = click.FloatRange(0, NUMBERS.testbed_delay_max_ms)
 
 
-@verb(
+@cli_command(
     "up",
     help="Create sites that know each other, each with its own network, database and Docker Engine.",
     group=testbed,
@@ -87,19 +87,19 @@ def up(
     if older >= nodes:
         raise click.BadParameter(f"at least one of {nodes} sites runs this release", param_hint="--release")
     try:
-        nats = nats_parse(nat, nodes)
+        nats = parse_nat_options(nat, nodes)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--nat") from None
     if "site1" in nats and (workers or hosts > 1 or transport == "libp2p"):
         raise click.BadParameter("worker nodes and libp2p need site1 in the open", param_hint="--nat")
-    folder = folder_of(session.home)
-    with locked(folder):
-        state = bed.up(
+    folder = get_testbed_folder(session.home)
+    with lock_testbed(folder):
+        state = bed.create_testbed(
             folder,
             nodes,
             engines=docker,
             delay_ms=latency,
-            say=session.output.log,
+            report=session.output.log,
             workers=workers,
             offered=onboard,
             transport=transport,
@@ -109,39 +109,41 @@ def up(
             lans=lans,
             hosts=hosts,
         )
-    _show(session, state)
+    _show_state(session, state)
 
 
-@verb("status", help="Show the sites, and which links are cut or slow.", group=testbed)
+@cli_command("status", help="Show the sites, and which links are cut or slow.", group=testbed)
 def status(session: Session) -> None:
     """Show the test-bed. Without one, the lists are empty."""
-    state = load(folder_of(session.home))
+    state = load(get_testbed_folder(session.home))
     if state is None:
         session.show({"sites": [], "workers": []}, "no test-bed is running")
         return
-    _show(session, state)
+    _show_state(session, state)
 
 
-@verb("partition", help="Cut every link between groups of sites, such as site1|site2,site3.", group=testbed)
+@cli_command(
+    "partition", help="Cut every link between groups of sites, such as site1|site2,site3.", group=testbed
+)
 @click.argument("sides")
 def partition(session: Session, sides: str) -> None:
     """Cut the links between the groups, and restore links that an earlier partition cut."""
-    with locked(folder_of(session.home)):
-        state = loaded(folder_of(session.home))
-        cut = links.partition(sides, [one.name for one in state.plan.machines])
-        state = bed.change(state, state.links.cut(cut))
+    with lock_testbed(get_testbed_folder(session.home)):
+        state = require_running_testbed(get_testbed_folder(session.home))
+        cut = links.parse_partition(sides, [machine.name for machine in state.plan.machines])
+        state = bed.apply_links(state, state.links.with_cuts(cut))
     _show_links(session, state)
 
 
-@verb("heal", help="Restore every cut link; slow links stay slow.", group=testbed)
+@cli_command("heal", help="Restore every cut link; slow links stay slow.", group=testbed)
 def heal(session: Session) -> None:
-    with locked(folder_of(session.home)):
-        state = loaded(folder_of(session.home))
-        state = bed.change(state, state.links.cut(()))
+    with lock_testbed(get_testbed_folder(session.home)):
+        state = require_running_testbed(get_testbed_folder(session.home))
+        state = bed.apply_links(state, state.links.with_cuts(()))
     _show_links(session, state)
 
 
-@verb(
+@cli_command(
     "slow",
     help="Delay a link (site1-site2) or all links of a site by MS milliseconds; 0 ends it.",
     group=testbed,
@@ -150,14 +152,16 @@ def heal(session: Session) -> None:
 @click.argument("ms", type=DELAY)
 def slow(session: Session, link: str, ms: float) -> None:
     """Delay each packet in one direction by that time, so that a round trip takes twice as much longer."""
-    with locked(folder_of(session.home)):
-        state = loaded(folder_of(session.home))
-        named = links.ends(link, [one.name for one in state.plan.machines])
-        state = bed.change(state, state.links.slowed(named, ms))
+    with lock_testbed(get_testbed_folder(session.home)):
+        state = require_running_testbed(get_testbed_folder(session.home))
+        endpoints = links.parse_link_pairs(link, [machine.name for machine in state.plan.machines])
+        state = bed.apply_links(state, state.links.with_delay(endpoints, ms))
     _show_links(session, state)
 
 
-@verb("kill", help="Kill all processes of a site or worker; its containers and files stay.", group=testbed)
+@cli_command(
+    "kill", help="Kill all processes of a site or worker; its containers and files stay.", group=testbed
+)
 @click.argument("name")
 @click.option(
     "--machine", is_flag=True, help="Simulate a power failure: also kill its Docker Engine and containers."
@@ -167,78 +171,80 @@ def kill(session: Session, name: str, machine: bool, only_engine: bool) -> None:
     """Kill the processes without an orderly stop."""
     if machine and only_engine:
         raise click.UsageError("give --machine or --engine, not both")
-    with locked(folder_of(session.home)):
-        state = loaded(folder_of(session.home))
-        one = bed.named(state, name)
-        (site.kill_machine if machine else engine.kill if only_engine else site.kill)(one)
+    with lock_testbed(get_testbed_folder(session.home)):
+        state = require_running_testbed(get_testbed_folder(session.home))
+        target = bed.get_machine(state, name)
+        (site.kill_machine if machine else engine.kill if only_engine else site.kill)(target)
     what = f"the engine of {name}" if only_engine else name
     session.show({"killed": name, "machine": machine}, f"killed {what}")
 
 
-@verb("readdress", help="Give a site, or its router, another address, and restart the site.", group=testbed)
+@cli_command(
+    "readdress", help="Give a site, or its router, another address, and restart the site.", group=testbed
+)
 @click.argument("name")
 def readdress(session: Session, name: str) -> None:
     """Change the address under its running containers. A second call gives the first address back."""
-    with locked(folder_of(session.home)):
-        state = loaded(folder_of(session.home))
-        state = bed.readdress(state, bed.named(state, name))
-        document = site.document(state.plan, bed.named(state, name), state.engines)
+    with lock_testbed(get_testbed_folder(session.home)):
+        state = require_running_testbed(get_testbed_folder(session.home))
+        state = bed.readdress(state, bed.get_machine(state, name))
+        document = site.document(state.plan, bed.get_machine(state, name), state.engines)
     session.show(document, f"{name} is {document['state']} {document['url']}")
 
 
-@verb("start", help="Start a killed site or worker again, with its old home.", group=testbed)
+@cli_command("start", help="Start a killed site or worker again, with its old home.", group=testbed)
 @click.argument("name")
 def start(session: Session, name: str) -> None:
     """Start the site, and its engine if that does not run. Leave a running site alone."""
-    with locked(folder_of(session.home)):
-        state = loaded(folder_of(session.home))
-        one = bed.named(state, name)
-        document = site.document(state.plan, one, state.engines)
+    with lock_testbed(get_testbed_folder(session.home)):
+        state = require_running_testbed(get_testbed_folder(session.home))
+        machine = bed.get_machine(state, name)
+        document = site.document(state.plan, machine, state.engines)
         if document["state"] == "down" or not document["engine"]:
-            bed.site_start(state, one)
-        document = site.document(state.plan, one, state.engines)
+            bed.start_site(state, machine)
+        document = site.document(state.plan, machine, state.engines)
     session.show(document, f"{name} is {document['state']} {document['url']}".rstrip())
 
 
-@verb("down", help="Remove the test-bed: processes, namespaces, containers and files.", group=testbed)
+@cli_command("down", help="Remove the test-bed: processes, namespaces, containers and files.", group=testbed)
 def down(session: Session) -> None:
     """Remove the test-bed, including remains of a command that crashed. Do nothing if there is none."""
-    folder = folder_of(session.home)
-    with locked(folder):
-        removed = bed.down(folder)
+    folder = get_testbed_folder(session.home)
+    with lock_testbed(folder):
+        removed = bed.remove_testbed(folder)
     session.show({"removed": removed}, "removed" if removed else "there was no test-bed")
 
 
-def _show(session: Session, state: State) -> None:
+def _show_state(session: Session, state: BedState) -> None:
     document = bed.document(state)
-    session.show(document, lambda out: _people(out, document))
+    session.show(document, lambda out: _print_machines(out, document))
 
 
-def _people(out: Output, document: dict[str, Any]) -> None:
+def _print_machines(out: Output, document: dict[str, Any]) -> None:
     rows = [
         [
-            one["name"],
-            "leads" if one["leads"] else one["state"],
-            one["url"],
-            "answers" if one["engine"] else "none",
-            one["home"],
-            one["netns"],
+            machine["name"],
+            "leads" if machine["leads"] else machine["state"],
+            machine["url"],
+            "answers" if machine["engine"] else "none",
+            machine["home"],
+            machine["netns"],
         ]
-        for one in (*document["sites"], *document["workers"])
+        for machine in (*document["sites"], *document["workers"])
     ]
-    out.table(table(["machine", "state", "url", "engine", "home", "namespace"], rows))
-    _people_links(out, document)
+    out.print_table(build_table(["machine", "state", "url", "engine", "home", "namespace"], rows))
+    _print_links(out, document)
 
 
-def _show_links(session: Session, state: State) -> None:
+def _show_links(session: Session, state: BedState) -> None:
     document = state.links.document()
-    session.show(document, lambda out: _people_links(out, document))
+    session.show(document, lambda out: _print_links(out, document))
 
 
-def _people_links(out: Output, document: dict[str, Any]) -> None:
+def _print_links(out: Output, document: dict[str, Any]) -> None:
     for ends in document["cuts"]:
-        out.line(f"cut: {' - '.join(ends)}")
-    for one in document["slow"]:
-        out.line(f"slow: {' - '.join(one['link'])}, {one['delay_ms']:g} ms one way")
+        out.print_line(f"cut: {' - '.join(ends)}")
+    for slow_link in document["slow"]:
+        out.print_line(f"slow: {' - '.join(slow_link['link'])}, {slow_link['delay_ms']:g} ms one way")
     if not document["cuts"] and not document["slow"]:
-        out.line("no link is cut or slow")
+        out.print_line("no link is cut or slow")

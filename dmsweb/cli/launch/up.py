@@ -19,25 +19,27 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
 from dmsweb.launch import control
-from dmsweb.launch.assets import assets
-from dmsweb.launch.bytecode import bytecode_ensure
-from dmsweb.launch.doctor import examine
-from dmsweb.launch.doctor.check import Check
-from dmsweb.launch.environment import SetUpFault
+from dmsweb.launch.assets import update_static_assets
+from dmsweb.launch.bytecode import ensure_bytecode
+from dmsweb.launch.doctor import run_machine_checks
+from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.environment import SetupError
 
 COLOURS = {"running": "green", "starting": "blue", "restarting": "yellow", "stopped": "dim"}
 
 
-def remarks(lacks: Sequence[Check], notes: Sequence[str]) -> RenderableType:
+def render_startup_notes(failed_checks: Sequence[CheckResult], notes: Sequence[str]) -> RenderableType:
     """Render the messages that are printed once, above the live screen.
 
     They are not part of that screen, because a small window would cut it off, and the first password with it.
     """
-    lacking = [Text(f"{lack.name}: {lack.detail}. {lack.hint}", style="yellow") for lack in lacks]
-    return Group(*[Text(note) for note in notes], *lacking)
+    warnings = [
+        Text(f"{check.name}: {check.detail}. {check.hint}", style="yellow") for check in failed_checks
+    ]
+    return Group(*[Text(note) for note in notes], *warnings)
 
 
-def screen(status: dict[str, Any]) -> RenderableType:
+def render_status_screen(status: dict[str, Any]) -> RenderableType:
     """Render the live screen: the site's address and its processes."""
     processes = Table(box=None, padding=(0, 2, 0, 0), header_style="dim")
     for title in ("process", "state", "restarts", "pid", "memory"):
@@ -64,28 +66,30 @@ def screen(status: dict[str, Any]) -> RenderableType:
     )
 
 
-def lines(lacks: Sequence[Check]) -> list[str]:
+def describe_failed_checks(failed_checks: Sequence[CheckResult]) -> list[str]:
     """Return one line for each thing that this machine lacks."""
-    return [f"{lack.name}: {lack.detail}; {lack.cost}. {lack.hint}" for lack in lacks]
+    return [f"{check.name}: {check.detail}; {check.cost}. {check.hint}" for check in failed_checks]
 
 
 REFRESH_S = 1.0
 
 
-def say(text: str) -> None:
+def print_progress(text: str) -> None:
     """Print a line of progress to stderr, separate from the result."""
     print(text, file=sys.stderr, flush=True)  # noqa: T201
 
 
-def assets_ensure() -> None:
+def require_assets() -> None:
     """Install and collect the files of the pages. Raises Refusal."""
     try:
-        assets(say)
-    except SetUpFault as fault:
-        raise Refusal("cannot_start", str(fault)) from None
+        update_static_assets(print_progress)
+    except SetupError as error:
+        raise Refusal("cannot_start", str(error)) from None
 
 
-def bring_up(home: Home, bind: str, port: int, *, detach: bool) -> tuple[control.Start, dict[str, Any]]:
+def start_site_and_wait(
+    home: Home, bind: str, port: int, *, detach: bool
+) -> tuple[control.StartingSupervisor, dict[str, Any]]:
     """Start a site and wait until it is ready.
 
     Returns the start, and a dict that has `admin` (name, password) after the very first start. Raises Refusal with the
@@ -101,30 +105,30 @@ def bring_up(home: Home, bind: str, port: int, *, detach: bool) -> tuple[control
             status=500,
         ) from None
     os.environ["DMS_HOME"] = str(home.root)  # child processes need it, too, if --home chose the home
-    bytecode_ensure()  # before collectstatic, which imports most of the code
-    assets_ensure()
+    ensure_bytecode()  # before collectstatic, which imports most of the code
+    require_assets()
     started = control.start(home, bind, port, detach=detach)
-    found: dict[str, Any] = {}
+    first_start: dict[str, Any] = {}
     try:
-        follow(home, started, found)
+        wait_for_supervisor(home, started, first_start)
     except BaseException:
-        end_start(started)
-        for line in admin_lines(found["admin"]) if found else []:
-            say(line)  # the account exists now, and nothing shows its password a second time
+        abort_start(started)
+        for line in describe_first_login(first_start["admin"]) if first_start else []:
+            print_progress(line)  # the account exists now, and nothing shows its password a second time
         raise
-    return started, found
+    return started, first_start
 
 
-def follow(home: Home, started: control.Start, found: dict[str, Any]) -> None:
-    """Print the supervisor's reports until the site is ready, and note a new administrator in `found`.
+def wait_for_supervisor(home: Home, started: control.StartingSupervisor, first_start: dict[str, Any]) -> None:
+    """Print the supervisor's reports until the site is ready, and note a new administrator in `first_start`.
 
     Raises Refusal if the supervisor reports a fault or ends.
     """
-    for report in started.reports(NUMBERS.ready_timeout_s):
+    for report in started.iter_reports(NUMBERS.ready_timeout_s):
         if "progress" in report:
-            say(report["progress"])
+            print_progress(report["progress"])
         if "admin" in report:
-            found["admin"] = report["admin"]
+            first_start["admin"] = report["admin"]
         if "ready" in report:
             return
         if "fault" in report:
@@ -134,14 +138,14 @@ def follow(home: Home, started: control.Start, found: dict[str, Any]) -> None:
     )
 
 
-def lacks(home: Home) -> list[Check]:
+def list_failed_checks(home: Home) -> list[CheckResult]:
     """Return the failed checks of this machine."""
-    return [check for check in examine(home) if not check.ok]
+    return [check for check in run_machine_checks(home) if not check.ok]
 
 
-def admin_lines(admin: dict[str, str]) -> list[str]:
+def describe_first_login(admin: dict[str, str]) -> list[str]:
     """Return lines with the administrator's first password, which is shown only once, and the next steps."""
-    if in_journal():
+    if is_logging_to_journal():
         # Everybody who can read the journal would see the password, for as long as the journal is kept.
         first = [
             f"to log in, run {DMS} people login-link as the user of this service; the password is written to no log"
@@ -159,7 +163,7 @@ def admin_lines(admin: dict[str, str]) -> list[str]:
     ]
 
 
-def in_journal() -> bool:
+def is_logging_to_journal() -> bool:
     """Return whether stdout or stderr goes to systemd's journal.
 
     JOURNAL_STREAM holds the device and inode of the journal's socket.
@@ -169,43 +173,52 @@ def in_journal() -> bool:
     return any(journal == f"{stream.st_dev}:{stream.st_ino}" for stream in streams)
 
 
-def stay(
-    home: Home, started: control.Start, notes: Sequence[str], missing: Sequence[Check], *, quiet: bool
+def run_in_foreground(
+    home: Home,
+    started: control.StartingSupervisor,
+    notes: Sequence[str],
+    missing: Sequence[CheckResult],
+    *,
+    quiet: bool,
 ) -> int:
     """Wait until the site ends or somebody presses Ctrl-C, and return its exit code.
 
     Unless `quiet`, show the site's processes meanwhile.
     """
 
-    def end(*_: Any) -> None:
+    def terminate(*_: Any) -> None:
         started.process.terminate()
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, end)
+        signal.signal(number, terminate)
     console = Console()
     if quiet:
         return started.process.wait()
     if not console.is_terminal:
-        for line in [f"ready: {control.status(home)['url']}", *notes, *lines(missing)]:
+        for line in [
+            f"ready: {control.read_site_status(home)['url']}",
+            *notes,
+            *describe_failed_checks(missing),
+        ]:
             print(line, flush=True)  # noqa: T201
         return started.process.wait()
     shown: dict[str, Any] = {}
-    console.print(remarks(missing, notes))
+    console.print(render_startup_notes(missing, notes))
     with Live(console=console, auto_refresh=False, screen=False, vertical_overflow="visible") as live:
         while started.process.poll() is None:
-            status = control.status(home)
+            status = control.read_site_status(home)
             if status["processes"] and status != shown:
                 shown = status
-                live.update(screen(status), refresh=True)
+                live.update(render_status_screen(status), refresh=True)
             try:
                 started.process.wait(REFRESH_S)
             except subprocess.TimeoutExpired:
                 continue
-    say("stopped")
+    print_progress("stopped")
     return started.process.returncode
 
 
-def end_start(started: control.Start) -> None:
+def abort_start(started: control.StartingSupervisor) -> None:
     """Stop a supervisor that is still starting."""
     started.process.terminate()
     try:

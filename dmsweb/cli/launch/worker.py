@@ -14,15 +14,15 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import confirm_warnings
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, Output
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.launch.up import assets_ensure, end_start, follow
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.launch.up import abort_start, require_assets, wait_for_supervisor
 from dmsweb.env import env_text
 from dmsweb.home import Home
-from dmsweb.launch import affected_work, control, shared
+from dmsweb.launch import affected_work, control, site_addresses
 from dmsweb.launch.hosts import membership
 
 
-@verb(
+@cli_command(
     "worker",
     help="Make this machine a worker node of a site on another machine. `leave`, run here, ends that; "
     "`end`, run at the site's host node, gives up a machine that does not come back.",
@@ -56,10 +56,10 @@ def worker(session: Session, action: str, node: str, link: str, detach: bool, fo
         return
     os.environ["DMS_HOME"] = str(home.root)
     if action == "leave":
-        answer = _leave(session, home)
-        session.show(answer, f"{answer['node']} has left the site; its key stays here")
+        response = _leave_site(session, home)
+        session.show(response, f"{response['node']} has left the site; its key stays here")
         return
-    if control.status(home)["running"]:
+    if control.read_site_status(home)["running"]:
         raise Refusal(
             "already_running",
             f"a site or worker runs in {home.root} already",
@@ -67,34 +67,34 @@ def worker(session: Session, action: str, node: str, link: str, detach: bool, fo
             hint=f"{DMS} down stops it",
         )
     if link:
-        from dmsweb.cli.launch.redeem import redeem
+        from dmsweb.cli.launch.redeem import redeem_worker_invitation
 
         home.create()
         if control.has_site(home):
             hint = "choose an empty DMS_HOME; the link is still good"
             raise Refusal("home_in_use", f"{home.root} has the data of a site", status=409, hint=hint)
-        shared.keep(home, redeem(link, session.output.log, home))
+        site_addresses.save_addresses(home, redeem_worker_invitation(link, session.output.log, home))
     if membership.is_host(home):
-        assets_ensure()  # it may come to serve the pages
+        require_assets()  # it may come to serve the pages
     else:
         _require_invitation(home)
-    started = control.supervise(home, "dmsweb.launch.worker", ("--node", node), detach=detach)
+    started = control.spawn_supervisor(home, "dmsweb.launch.worker", ("--node", node), detach=detach)
     try:
-        follow(home, started, {})
+        wait_for_supervisor(home, started, {})
     except BaseException:
-        end_start(started)
+        abort_start(started)
         raise
-    document = control.status(home)
+    document = control.read_site_status(home)
     if detach or session.json:
-        session.show(document, lambda out: _ready(out, document))
+        session.show(document, lambda out: _print_ready(out, document))
     if not detach:
-        session.exit(_stay(session, started, document))
+        session.exit(_run_in_foreground(session, started, document))
 
 
 def _require_invitation(home: Home) -> None:
     """Refuse to start without the addresses of the site's database and broker."""
-    known = shared.kept(home)
-    missing = [] if known else [name for name in ("DATABASE_URL", "REDIS_URL") if not env_text(name)]
+    addresses = site_addresses.load_addresses(home)
+    missing = [] if addresses else [name for name in ("DATABASE_URL", "REDIS_URL") if not env_text(name)]
     if missing:
         raise Refusal(
             "not_invited",
@@ -103,48 +103,53 @@ def _require_invitation(home: Home) -> None:
         )
 
 
-def _ready(out: Output, document: dict[str, Any]) -> None:
+def _print_ready(out: Output, document: dict[str, Any]) -> None:
     if document["leads"]:
-        out.line(f"ready: this host leads the site at {document['url']}")
+        out.print_line(f"ready: this host leads the site at {document['url']}")
         return
-    out.line(f"ready: node {document['node']} ({document['did']})")
-    out.line(
+    out.print_line(f"ready: node {document['node']} ({document['did']})")
+    out.print_line(
         f"to offer a part of it, run {DMS} onboard --node {document['node']} .. at the site's host node, "
         "or use the node's page"
     )
 
 
-def _stay(session: Session, started: control.Start, document: dict[str, Any]) -> int:
-    def end(*_: Any) -> None:
+def _run_in_foreground(
+    session: Session, started: control.StartingSupervisor, document: dict[str, Any]
+) -> int:
+    def terminate(*_: Any) -> None:
         started.process.terminate()
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, end)
+        signal.signal(number, terminate)
     if not session.json:
-        _ready(session.output, document)
-        session.output.line("Ctrl-C stops the worker; its workloads continue while the node is offline")
+        _print_ready(session.output, document)
+        session.output.print_line("Ctrl-C stops the worker; its workloads continue while the node is offline")
     sys.stdout.flush()
     code = started.process.wait()
     if not code:
         return EXIT_DONE
     log = session.home.path("log", "supervisor.log")
     # Only on stderr: with --json, the one document on stdout has said already that the worker was ready.
-    session.output.problem(
-        {"detail": _last(log) or f"the worker ended with exit code {code}", "hint": f"see {log}"}
+    session.output.print_problem(
+        {
+            "detail": _read_last_log_line(log) or f"the worker ended with exit code {code}",
+            "hint": f"see {log}",
+        }
     )
     return EXIT_FAILED
 
 
-def _last(log: Any) -> str:
-    from dmsweb.launch.processes.logs import last_line
+def _read_last_log_line(log: Any) -> str:
+    from dmsweb.launch.processes.logs import read_last_log_line
 
-    return last_line(log)
+    return read_last_log_line(log)
 
 
-def _leave(session: Session, home: Home) -> dict[str, Any]:
+def _leave_site(session: Session, home: Home) -> dict[str, Any]:
     """Withdraw the node's offer from the site, stop the worker, and delete the site's addresses from this home."""
-    known = shared.kept(home)
-    if known is None and not membership.is_host(home):
+    addresses = site_addresses.load_addresses(home)
+    if addresses is None and not membership.is_host(home):
         raise Refusal(
             "not_joined",
             f"{home.root} is not the home of a worker node",
@@ -157,22 +162,22 @@ def _leave(session: Session, home: Home) -> dict[str, Any]:
         [sys.executable, *affected_work.ARGUMENTS], capture_output=True, text=True, check=False
     )
     confirm_warnings(session, affected_work.read_warnings(preview))
-    asked = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-P", "-m", "dmsweb.launch.leaving"],
-        env={**os.environ, **(known.environment() if known else {})},
+        env={**os.environ, **(addresses.to_environment() if addresses else {})},
         capture_output=True,
         text=True,
         check=False,
     )
     try:
-        answer: dict[str, Any] = json.loads(asked.stdout.strip().splitlines()[-1])
+        response: dict[str, Any] = json.loads(process.stdout.strip().splitlines()[-1])
     except (ValueError, IndexError):
-        raise Refusal("cannot_leave", asked.stderr.strip()[-500:] or "no answer", status=500) from None
-    if "fault" in answer:
+        raise Refusal("cannot_leave", process.stderr.strip()[-500:] or "no answer", status=500) from None
+    if "fault" in response:
         raise Refusal(
-            answer.get("code", "cannot_leave"), answer["fault"], hint=answer.get("hint", ""), status=409
+            response.get("code", "cannot_leave"), response["fault"], hint=response.get("hint", ""), status=409
         )
     control.stop(home)
-    shared.forget(home)
+    site_addresses.delete_addresses(home)
     control.forget_port(home)
-    return answer
+    return response

@@ -10,20 +10,26 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.query import PREVIOUS
-from dmsweb.cli.common.lacking import unless_lacking
+from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
 from dmsweb.cli.common.output import EXIT_FAILED
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import meant_with_services
-from dmsweb.cli.deployment.services import chosen, copies_of, deployment_and_services, full_name, instances
-from dmsweb.cli.log.merged import Following, Printer, print_merged
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.project import resolve_deployment_and_services
+from dmsweb.cli.deployment.services import (
+    deployment_services_argument,
+    fetch_instances,
+    filter_instances_by_name,
+    format_full_name,
+    resolve_replica_names,
+)
+from dmsweb.cli.log.merged import LogPrinter, MergedLogFollower, print_merged_logs
 
 
-@verb(
+@cli_command(
     "logs",
     help="Print the log of a service, or those of several or all of a deployment, merged and with their names. "
     "SERVICE~ROUND names a replaced instance.",
 )
-@deployment_and_services
+@deployment_services_argument
 @click.option(
     "--stream",
     type=click.Choice(["both", "stdout", "stderr"]),
@@ -67,55 +73,60 @@ def logs(
     attempt: int | None,
     previous: bool,
     raw: bool,
-    **asked: Any,
+    **filters: Any,
 ) -> None:
     """Print logs. --json prints the response of the behavior, or with --follow one JSON object per chunk."""
     number = PREVIOUS if previous else attempt
-    wanted: dict[str, object] = {name: value for name, value in asked.items() if value}
+    query: dict[str, object] = {name: value for name, value in filters.items() if value}
     if tail is not None:
-        wanted["tail"] = tail
+        query["tail"] = tail
     if number is not None:
-        wanted["attempt"] = number
-    deployment, names = meant_with_services(session, words)
-    wanted["stream"] = stream
+        query["attempt"] = number
+    deployment, names = resolve_deployment_and_services(session, words)
+    query["stream"] = stream
     if session.json and not follow:
-        session.show(_answers(session, deployment, names, wanted), lambda out: None)
+        session.show(_fetch_log_responses(session, deployment, names, query), lambda out: None)
         return
     key = session.deployment(deployment)["id"]
-    rows = chosen(instances(session, key), [name.partition("~")[0] for name in names])
-    printer = Printer(session, raw, asked["timestamps"], prefix=not no_log_prefix)
+    rows = filter_instances_by_name(fetch_instances(session, key), [name.partition("~")[0] for name in names])
+    printer = LogPrinter(session, raw, filters["timestamps"], prefix=not no_log_prefix)
     marked = [name for name in names if "~" in name]
-    if follow and not marked and number is None and not asked["until"]:
-        Following(printer, key, names, wanted).to_the_end()
+    if follow and not marked and number is None and not filters["until"]:
+        MergedLogFollower(printer, key, names, query).follow_until_ended()
     elif (len(rows) == 1 and len(names) < 2) or (rows and words and not names and not follow):
         # Programs of earlier releases read the logs of a named deployment under a heading each.
         instance = f"~{quote(marked[0].partition('~')[2], safe='')}" if marked else ""
-        params = wanted | ({"follow": "1"} if follow else {})
+        params = query | ({"follow": "1"} if follow else {})
         for row in rows:
             if len(rows) > 1:
-                session.output.line(f"== {full_name(row)}")
+                session.output.print_line(f"== {format_full_name(row)}")
             for kind, chunk in session.log(f"/allocations/{row['id']}{instance}/logs/", **params):
-                printer.chunk(row, kind, chunk)
+                printer.print_chunk(row, kind, chunk)
     elif not rows:
         hint = f"{DMS} show {key[:8]} says why"
         raise Refusal("not_found", "there is no log: the deployment was not placed", status=404, hint=hint)
     elif marked:
         raise click.UsageError(f"{marked[0]} names one instance of one copy, so name nothing else")
-    elif not print_merged(printer, rows, wanted):
+    elif not print_merged_logs(printer, rows, query):
         session.exit(EXIT_FAILED)
 
 
-def _answers(session: Session, deployment: str, names: tuple[str, ...], wanted: dict[str, object]) -> object:
+def _fetch_log_responses(
+    session: Session, deployment: str, names: tuple[str, ...], query: dict[str, object]
+) -> object:
     """Return the response of the behavior for one allocation, or those for several as `Allocations`, by name."""
     payload = {"EnsembleID": deployment} | {
-        name.title().replace("_", ""): value for name, value in wanted.items()
+        name.title().replace("_", ""): value for name, value in query.items()
     }
-    listed = copies_of(session, deployment, names)
+    allocation_names = resolve_replica_names(session, deployment, names)
     if not names:
-        with unless_lacking():  # a token may allow the behavior, and no list
-            listed = [full_name(row) for row in instances(session, session.deployment(deployment)["id"])]
-    found = {
+        with suppress_missing_or_forbidden():  # a token may allow the behavior, and no list
+            allocation_names = [
+                format_full_name(row)
+                for row in fetch_instances(session, session.deployment(deployment)["id"])
+            ]
+    responses = {
         name: session.call("/dms/node/deployment/logs", payload | {"AllocationName": name})
-        for name in listed or [""]
+        for name in allocation_names or [""]
     }
-    return {"Allocations": found} if len(found) > 1 else found.popitem()[1]
+    return {"Allocations": responses} if len(responses) > 1 else responses.popitem()[1]

@@ -19,26 +19,26 @@ from deployments.access.logs.frames import NOTICE, TEXT, Frame
 from deployments.access.logs.text import is_lost_lines_notice
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.client import Client
-from dmsweb.cli.common.output import Safe
+from dmsweb.cli.common.output import LogSanitizer
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.services import UNENDED, full_name, instances, is_called
+from dmsweb.cli.deployment.services import UNENDED, fetch_instances, format_full_name, matches_instance_name
 
 STAMP = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z) ")
 LINE_MAX_BYTES = 1 << 20
 IN_MEMORY_BYTES = 1 << 20
 # A slow reader of the output holds the readers of the logs back.
 WAITING_MAX = 64
-LOOK_S = 1.0
+POLL_S = 1.0
 # While a deployment has one of these, further instances may come.
 CHANGING = frozenset({"Preparing", "Committing", "Provisioning", "Updating"})
 
 
-def path_of(row: answers.Allocation) -> str:
+def build_log_path(row: answers.Allocation) -> str:
     """Return the address of an instance's log. Earlier releases have no instances."""
     return f"/allocations/{row.get('instance') or row['id']}/logs/"
 
 
-def lines_of(frames: Iterable[Frame]) -> Iterator[Frame]:
+def iter_whole_lines(frames: Iterable[Frame]) -> Iterator[Frame]:
     """Yield the notices, and the text in whole lines. An endless line is broken."""
     rest = b""
     for kind, chunk in frames:
@@ -56,7 +56,7 @@ def lines_of(frames: Iterable[Frame]) -> Iterator[Frame]:
 
 
 @dataclass(slots=True)
-class Printer:
+class LogPrinter:
     """Prints logs. `timestamps`: the lines keep their times. `width` is that of the longest name so far."""
 
     session: Session
@@ -64,32 +64,34 @@ class Printer:
     timestamps: bool
     prefix: bool = True
     width: int = 0
-    _safe: dict[str, Safe] = field(default_factory=dict)
+    _safe: dict[str, LogSanitizer] = field(default_factory=dict)
 
-    def chunk(self, row: answers.Allocation, kind: bytes, chunk: bytes) -> None:
+    def print_chunk(self, row: answers.Allocation, kind: bytes, chunk: bytes) -> None:
         """Print a part of a log as it is."""
-        name = full_name(row)
+        name = format_full_name(row)
         if kind == NOTICE and (self.session.json or not is_lost_lines_notice(chunk)):
-            self.session.notice(name, chunk)
+            self.session.print_log_notice(name, chunk)
         elif sys.stdout.isatty() and not self.raw and not self.session.json:
-            self.session.chunk(name, self._safe.setdefault(name, Safe()).text(chunk))
+            self.session.print_log_chunk(name, self._safe.setdefault(name, LogSanitizer()).text(chunk))
         else:
-            self.session.chunk(name, chunk)
+            self.session.print_log_chunk(name, chunk)
 
-    def lines(self, row: answers.Allocation, kind: bytes, text: bytes) -> None:
+    def print_lines(self, row: answers.Allocation, kind: bytes, text: bytes) -> None:
         """Print whole lines, which have their times, under the name of their allocation."""
         self.width = max(self.width, len(row["name"]))
         head = f"{row['name']:{self.width}} | ".encode() if self.prefix and not self.session.json else b""
         if kind == NOTICE and not self.session.json:
-            self.session.notice(full_name(row), head + text)
+            self.session.print_log_notice(format_full_name(row), head + text)
             return
         lines = text.removesuffix(b"\n").split(b"\n")
         if not self.timestamps:
-            lines = [line[found.end() :] if (found := STAMP.match(line)) else line for line in lines]
-        self.chunk(row, kind, b"".join(head + line + b"\n" for line in lines))
+            lines = [line[match.end() :] if (match := STAMP.match(line)) else line for line in lines]
+        self.print_chunk(row, kind, b"".join(head + line + b"\n" for line in lines))
 
 
-def print_merged(printer: Printer, rows: Sequence[answers.Allocation], params: Mapping[str, Any]) -> bool:
+def print_merged_logs(
+    printer: LogPrinter, rows: Sequence[answers.Allocation], params: Mapping[str, Any]
+) -> bool:
     """Print the logs in the order of their times. Return False if one of them could not be read."""
     printer.width = max(len(row["name"]) for row in rows)
     whole = True
@@ -98,34 +100,34 @@ def print_merged(printer: Printer, rows: Sequence[answers.Allocation], params: M
         files = [stack.enter_context(tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES)) for _ in rows]
         for row, file in zip(rows, files, strict=True):
             try:
-                for kind, text in lines_of(
-                    printer.session.log(path_of(row), **{**params, "timestamps": "1"})
+                for kind, text in iter_whole_lines(
+                    printer.session.log(build_log_path(row), **{**params, "timestamps": "1"})
                 ):
                     if kind == NOTICE:
-                        printer.lines(row, kind, text)
+                        printer.print_lines(row, kind, text)
                     else:
                         file.write(text)
             except Refusal as refusal:
                 if refusal.status in (400, 401, 403):
                     raise
-                printer.lines(row, NOTICE, f"... {refusal.detail}\n".encode())
+                printer.print_lines(row, NOTICE, f"... {refusal.detail}\n".encode())
                 whole = whole and refusal.status == 404  # it has no such attempt
             file.seek(0)
-        timed = (_timed(file, number) for number, file in enumerate(files))
+        timed = (_attach_timestamps(file, number) for number, file in enumerate(files))
         for _, number, line in heapq.merge(*timed):
-            printer.lines(rows[number], TEXT, line)
+            printer.print_lines(rows[number], TEXT, line)
     return whole
 
 
-def _timed(lines: Iterable[bytes], number: int) -> Iterator[tuple[bytes, int, bytes]]:
+def _attach_timestamps(lines: Iterable[bytes], number: int) -> Iterator[tuple[bytes, int, bytes]]:
     at = b""
     for line in lines:
-        at = found[1] if (found := STAMP.match(line)) else at
+        at = match[1] if (match := STAMP.match(line)) else at
         yield at, number, line
 
 
 @dataclass(slots=True)
-class Reading:
+class InstanceLogState:
     """How far the log of one instance is printed. `row` is the instance as it was when its last reading began."""
 
     row: answers.Allocation
@@ -136,14 +138,14 @@ class Reading:
     last: bytes = b""  # the time of the last line
 
 
-class Following:
+class MergedLogFollower:
     """Follows the services `names` of a deployment, or all, until they have ended and nothing takes their place.
 
     The log of a single allocation passes byte by byte and without a name, one instance after the other.
     """
 
     def __init__(
-        self, printer: Printer, deployment_id: str, names: Sequence[str], params: Mapping[str, Any]
+        self, printer: LogPrinter, deployment_id: str, names: Sequence[str], params: Mapping[str, Any]
     ) -> None:
         self._printer = printer
         self._session = printer.session
@@ -151,47 +153,51 @@ class Following:
         self._names = names
         self._params = {**params, "follow": "1"}
         self._single = ""
-        self._known: dict[str, Reading] = {}
+        self._readings: dict[str, InstanceLogState] = {}
         self._past: set[str] = set()
-        self._frames: queue.Queue[tuple[Reading, Frame | Refusal | None]] = queue.Queue(WAITING_MAX)
+        self._frames: queue.Queue[tuple[InstanceLogState, Frame | Refusal | None]] = queue.Queue(WAITING_MAX)
 
-    def to_the_end(self) -> None:
+    def follow_until_ended(self) -> None:
         """Print what comes. Raises Refusal if the deployment, or the log of a single allocation, cannot be read."""
-        rows = self._rows()
-        self._past = {path_of(row) for row in rows if not row.get("current", True) and _ended(row)}
-        names = {row["name"] for row in rows if path_of(row) not in self._past}
+        rows = self._fetch_instances()
+        self._past = {build_log_path(row) for row in rows if not row.get("current", True) and _has_ended(row)}
+        names = {row["name"] for row in rows if build_log_path(row) not in self._past}
         self._printer.width = max(map(len, names), default=0)
         self._single = names.pop() if len(names) == 1 else ""
-        self._open(rows, self._params)
+        self._start_readers(rows, self._params)
         # A log that begins later is shown from its first line.
         later = {name: value for name, value in self._params.items() if name != "tail"}
         while True:
-            self._print_for(LOOK_S)
-            changing = not self._reads() and self._session.deployment(self._id)["status"] in CHANGING
-            rows = self._rows()
-            self._open(rows, later)
-            if not (changing or self._reads()) and all(map(_ended, rows)):
+            self._print_for(POLL_S)
+            changing = not self._is_reading() and self._session.deployment(self._id)["status"] in CHANGING
+            rows = self._fetch_instances()
+            self._start_readers(rows, later)
+            if not (changing or self._is_reading()) and all(map(_has_ended, rows)):
                 return
 
-    def _rows(self) -> list[answers.Allocation]:
-        rows = instances(self._session, self._id, replaced=True)
+    def _fetch_instances(self) -> list[answers.Allocation]:
+        rows = fetch_instances(self._session, self._id, replaced=True)
         rows = [row for row in rows if row.get("current", True) or not row.get("spare")]
         rows.sort(key=lambda row: row["created_at"])
-        return [row for row in rows if not self._names or any(is_called(row, one) for one in self._names)]
+        return [
+            row
+            for row in rows
+            if not self._names or any(matches_instance_name(row, name) for name in self._names)
+        ]
 
-    def _reads(self, *, plain: bool = False) -> bool:
-        return any(one.open and (one.plain or not plain) for one in self._known.values())
+    def _is_reading(self, *, plain: bool = False) -> bool:
+        return any(reading.open and (reading.plain or not plain) for reading in self._readings.values())
 
-    def _open(self, rows: Sequence[answers.Allocation], params: Mapping[str, Any]) -> None:
+    def _start_readers(self, rows: Sequence[answers.Allocation], params: Mapping[str, Any]) -> None:
         """Begin to read the new instances, those that were started again, and those whose reading broke off."""
         for row in rows:
-            key, plain = path_of(row), row["name"] == self._single
+            key, plain = build_log_path(row), row["name"] == self._single
             begun = row.get("current", True) or row["started_at"]
-            if key in self._past or not begun or (plain and self._reads(plain=True)):
+            if key in self._past or not begun or (plain and self._is_reading(plain=True)):
                 continue
-            reading = self._known.get(key)
+            reading = self._readings.get(key)
             if reading is None:
-                reading = self._known[key] = Reading(row, params, plain)
+                reading = self._readings[key] = InstanceLogState(row, params, plain)
             elif reading.open or not _has_more(reading, row):
                 continue
             elif plain:
@@ -201,14 +207,16 @@ class Following:
             reading.row, reading.open = row, True
             threading.Thread(target=self._read, args=(reading,), name="log", daemon=True).start()
 
-    def _read(self, reading: Reading) -> None:
+    def _read(self, reading: InstanceLogState) -> None:
         end: Refusal | None = None
         params = reading.params if reading.plain else {**reading.params, "timestamps": "1"}
         try:
-            client = Client.to(self._session.home, self._session.url, self._session.token)
+            client = Client.connect(self._session.home, self._session.url, self._session.token)
             with client.http:
-                frames = client.log(path_of(reading.row), **params)
-                for frame in frames if reading.plain else _after(reading, lines_of(frames)):
+                frames = client.log(build_log_path(reading.row), **params)
+                for frame in (
+                    frames if reading.plain else _skip_printed_lines(reading, iter_whole_lines(frames))
+                ):
                     self._frames.put((reading, frame))
         except Refusal as refusal:
             end = refusal
@@ -222,39 +230,41 @@ class Following:
             if self._session.interrupted:
                 raise KeyboardInterrupt
             try:
-                reading, got = self._frames.get(timeout=left)
+                reading, received = self._frames.get(timeout=left)
             except queue.Empty:
                 return
-            if isinstance(got, tuple):
-                (self._printer.chunk if reading.plain else self._printer.lines)(reading.row, *got)
+            if isinstance(received, tuple):
+                (self._printer.print_chunk if reading.plain else self._printer.print_lines)(
+                    reading.row, *received
+                )
                 continue
-            if got is not None and (reading.plain or got.status in (400, 401, 403)):
-                raise got
-            if got is not None and got.detail != reading.trouble:
-                self._printer.lines(reading.row, NOTICE, f"... {got.detail}\n".encode())
-            reading.open, reading.trouble = False, got.detail if got else ""
-            if got is None and not self._reads():
+            if received is not None and (reading.plain or received.status in (400, 401, 403)):
+                raise received
+            if received is not None and received.detail != reading.trouble:
+                self._printer.print_lines(reading.row, NOTICE, f"... {received.detail}\n".encode())
+            reading.open, reading.trouble = False, received.detail if received else ""
+            if received is None and not self._is_reading():
                 return
 
 
-def _ended(row: answers.Allocation) -> bool:
+def _has_ended(row: answers.Allocation) -> bool:
     return row["status"] not in UNENDED
 
 
-def _has_more(reading: Reading, row: answers.Allocation) -> bool:
+def _has_more(reading: InstanceLogState, row: answers.Allocation) -> bool:
     """Return whether an instance whose reading is over may have written more."""
     if reading.plain:  # without times, a second reading of the same attempt would repeat it
-        return not _ended(row) and row["attempt"] > reading.row["attempt"]
-    return not _ended(row) or row["attempt"] > reading.row["attempt"]
+        return not _has_ended(row) and row["attempt"] > reading.row["attempt"]
+    return not _has_ended(row) or row["attempt"] > reading.row["attempt"]
 
 
-def _after(reading: Reading, frames: Iterable[Frame]) -> Iterator[Frame]:
+def _skip_printed_lines(reading: InstanceLogState, frames: Iterable[Frame]) -> Iterator[Frame]:
     """Yield the lines that an earlier reading has not brought, and note the time of the last one."""
     before = reading.last
     for kind, text in frames:
         if kind != NOTICE:
             lines = text.removesuffix(b"\n").split(b"\n")
-            new = [(at, line) for at, _, line in _timed(lines, 0) if not at or at > before]
+            new = [(at, line) for at, _, line in _attach_timestamps(lines, 0) if not at or at > before]
             text = b"".join(line + b"\n" for _, line in new)
             reading.last = max([reading.last, *(at for at, _ in new)])
         if text:

@@ -6,12 +6,12 @@ import click
 
 from capabilities.rules.product import DMS
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.output import Output, table
-from dmsweb.cli.common.session import Session, about, on_node, verb
+from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.session import Session, build_node_request, cli_command, target_node_option
 from node.allowance.rules import parse_allowance_arguments
 
 
-@verb(
+@cli_command(
     "allow",
     help="Allow workloads special permissions, such as privileged, host_paths with paths (/srv/media, or "
     "/srv/media:ro for reading), or devices with devices (/dev/dri). Further names may follow. "
@@ -27,7 +27,7 @@ from node.allowance.rules import parse_allowance_arguments
     help="A person, ORGANISATION/TEAM, or everybody (includes other sites). May be repeated. Default: you.",
 )
 @click.option("--withdraw", is_flag=True, help="Withdraw the permission. Running workloads continue.")
-@on_node
+@target_node_option
 def allow(
     session: Session,
     name: str | None,
@@ -48,17 +48,19 @@ def allow(
         first, *others = parse_allowance_arguments([name, *path])
         payload = {"Allowance": first[0], "Path": first[1], "For": list(whom)}
         if others:  # sites before release 0.3 refuse the member
-            payload["More"] = [" ".join(one).strip() for one in others]
-    answer: answers.AllowancesResponse = session.call(f"/dms/allowance/{behavior}", about(node, payload))
+            payload["More"] = [" ".join(allowance).strip() for allowance in others]
+    response: answers.AllowancesResponse = session.call(
+        f"/dms/allowance/{behavior}", build_node_request(node, payload)
+    )
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         rows = [
             [" ".join(filter(None, (item["Allowance"], item["Path"]))), item["For"], item["GivenBy"]]
-            for item in answer["Allowances"]
+            for item in response["Allowances"]
         ]
-        headers = [f"allowed on {answer['Node']}", "for", "given by"]
-        out.table(table(headers, rows), f"{answer['Node']} allows no special permissions")
+        headers = [f"allowed on {response['Node']}", "for", "given by"]
+        out.print_table(build_table(headers, rows), f"{response['Node']} allows no special permissions")
         if name is None:
-            out.table(table(["permission", "lets a workload"], list(answer["Known"].items())))
+            out.print_table(build_table(["permission", "lets a workload"], list(response["Known"].items())))
 
-    session.show(answer, people)
+    session.show(response, render)

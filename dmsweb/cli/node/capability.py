@@ -12,8 +12,8 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, table
-from dmsweb.cli.common.session import Session, about, on_node, verb
+from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, build_table
+from dmsweb.cli.common.session import Session, build_node_request, cli_command, target_node_option
 from node.capability.rules.benchmark import FIGURE_LABELS, format_benchmark_figure
 from node.capability.rules.money import RATES_HINT, InvalidSettingError, Rates
 from node.capability.rules.preferences import STORED_AS
@@ -22,47 +22,49 @@ POLL_S = 0.3
 WAIT_S = 120.0
 
 
-@verb("benchmark", help="Measure how fast this machine is, and wait for the figures.")
+@cli_command("benchmark", help="Measure how fast this machine is, and wait for the figures.")
 @click.option("--force", is_flag=True, help="Measure even while work runs.")
 @click.option("--last", is_flag=True, help="Show the newest figures without measuring.")
 @click.option("--timeout", type=Seconds(0), default=WAIT_S, help="Seconds to wait; then exit code 3.")
-@on_node
+@target_node_option
 def benchmark(session: Session, force: bool, last: bool, timeout: float, node: str) -> None:
     """Invoke /dms/node/benchmark and follow its status."""
     limit = time.monotonic() + timeout
     if last:
-        answer = session.call("/dms/node/benchmark/status", about(node))
+        response = session.call("/dms/node/benchmark/status", build_node_request(node))
     else:
-        answer = session.call("/dms/node/benchmark", about(node, {"Force": force}))
-    while not last and answer["Status"] in ("wanted", "running"):
+        response = session.call("/dms/node/benchmark", build_node_request(node, {"Force": force}))
+    while not last and response["Status"] in ("wanted", "running"):
         if time.monotonic() > limit:
-            session.show(answer, f"still measuring; {DMS} benchmark --last shows the result later")
+            session.show(response, f"still measuring; {DMS} benchmark --last shows the result later")
             session.exit(EXIT_TIMED_OUT)
         time.sleep(POLL_S)
-        answer = session.call("/dms/node/benchmark/status", about(node))
-    session.show(answer, lambda out: _figures(out, answer))
-    if answer["Status"] == "failed":
+        response = session.call("/dms/node/benchmark/status", build_node_request(node))
+    session.show(response, lambda out: _print_benchmark(out, response))
+    if response["Status"] == "failed":
         session.exit(EXIT_FAILED)
 
 
-def _figures(out: Output, answer: answers.BenchmarkResponse) -> None:
-    if not answer["Results"]:
-        out.line(f"{answer['Status']}{': ' + answer['Reason'] if answer['Reason'] else ''}")
+def _print_benchmark(out: Output, response: answers.BenchmarkResponse) -> None:
+    if not response["Results"]:
+        out.print_line(f"{response['Status']}{': ' + response['Reason'] if response['Reason'] else ''}")
         return
     rows = [
         [
             FIGURE_LABELS.get(name, name),
-            format_benchmark_figure(found),
-            str(found.get("method") or found.get("error", "")),
+            format_benchmark_figure(measurement),
+            str(measurement.get("method") or measurement.get("error", "")),
         ]
-        for name, found in answer["Results"].items()
+        for name, measurement in response["Results"].items()
     ]
-    out.table(table(["figure", "value", "method"], rows))
-    if not answer["Current"]:
-        out.line("the hardware has changed since this measurement: measure again")
+    out.print_table(build_table(["figure", "value", "method"], rows))
+    if not response["Current"]:
+        out.print_line("the hardware has changed since this measurement: measure again")
 
 
-@verb("capability", help="Show what this machine offers, with its price, location and benchmark figures.")
+@cli_command(
+    "capability", help="Show what this machine offers, with its price, location and benchmark figures."
+)
 @click.option(
     "--price",
     default=None,
@@ -77,21 +79,23 @@ def _figures(out: Output, answer: answers.BenchmarkResponse) -> None:
     help="Set the location; '' removes it.",
 )
 @click.option("--name", default=None, help="Set what people call this machine, on other sites, too.")
-@on_node
+@target_node_option
 def capability(
     session: Session, price: str | None, location: str | None, name: str | None, node: str
 ) -> None:
     """Invoke /dms/node/capability/set if an option is given, otherwise /get."""
     payload: dict[str, object] = {}
     if price is not None:
-        payload["Price"] = _price(price.strip())
+        payload["Price"] = _parse_price(price.strip())
     if location is not None:
         names = ("continent", "country", "city", "coordinates")
         payload["Location"] = dict(zip(names, filter(None, location.split("/")), strict=False))
     if name is not None:
         payload["Name"] = name
-    answer = session.call(f"/dms/node/capability/{'set' if payload else 'get'}", about(node, payload))
-    said = {
+    response = session.call(
+        f"/dms/node/capability/{'set' if payload else 'get'}", build_node_request(node, payload)
+    )
+    messages = {
         "Name": f"the machine is called {name}",
         "Price": f"its price for an hour: {Rates.parse(price).words}"
         if price and price.strip()
@@ -100,18 +104,18 @@ def capability(
         if location
         else "the machine's location is no longer set",
     }
-    lines = "\n".join(said[member] for member in payload)
-    session.show(answer, lambda out: out.line(lines) if lines else out.json(answer))
+    lines = "\n".join(messages[field] for field in payload)
+    session.show(response, lambda out: out.print_line(lines) if lines else out.print_json(response))
 
 
-def _price(text: str) -> dict[str, str]:
+def _parse_price(text: str) -> dict[str, str]:
     try:
         return Rates.parse(text).document() if text else {}
-    except InvalidSettingError as fault:
-        raise Refusal("invalid_capability", f"--price {text[:80]}: {fault}", hint=RATES_HINT) from None
+    except InvalidSettingError as error:
+        raise Refusal("invalid_capability", f"--price {text[:80]}: {error}", hint=RATES_HINT) from None
 
 
-@verb("preferences", help="Show or change which work this node accepts.")
+@cli_command("preferences", help="Show or change which work this node accepts.")
 @click.option(
     "--set",
     "settings",
@@ -120,19 +124,19 @@ def _price(text: str) -> dict[str, str]:
     help="Set a preference, such as owner_percent=50. An empty value removes it. May be repeated.",
 )
 @click.option("--clear", is_flag=True, help="Remove every preference that --set does not name.")
-@on_node
+@target_node_option
 def preferences(session: Session, settings: tuple[str, ...], clear: bool, node: str) -> None:
     """Invoke /dms/node/preferences/set if an option is given, otherwise /get."""
     if not settings and not clear:
-        answer = session.call("/dms/node/preferences/get", about(node))
+        response = session.call("/dms/node/preferences/get", build_node_request(node))
     else:
-        changes = dict(_setting(text) for text in settings)
-        request = about(node, {"Preferences": changes, "Whole": clear})
-        answer = session.call("/dms/node/preferences/set", request)
-    session.show(answer, lambda out: _preferences(out, answer))
+        changes = dict(_parse_setting(text) for text in settings)
+        request = build_node_request(node, {"Preferences": changes, "Whole": clear})
+        response = session.call("/dms/node/preferences/set", request)
+    session.show(response, lambda out: _print_preferences(out, response))
 
 
-def _setting(text: str) -> tuple[str, Any]:
+def _parse_setting(text: str) -> tuple[str, Any]:
     name, equals, value = text.partition("=")
     if not equals:
         raise click.UsageError(f"--set {text}: write NAME=JSON, such as executors='[\"docker\"]'")
@@ -142,10 +146,10 @@ def _setting(text: str) -> tuple[str, Any]:
         return name, value
 
 
-def _preferences(out: Output, answer: answers.PreferencesResponse) -> None:
+def _print_preferences(out: Output, response: answers.PreferencesResponse) -> None:
     written = {stored: name for name, stored in STORED_AS.items()}
-    chosen = {name: json.dumps(value) for name, value in answer["Preferences"].items()}
+    chosen = {name: json.dumps(value) for name, value in response["Preferences"].items()}
     rows = [
-        [written.get(name, name), chosen.get(name, "-"), title] for name, title in answer["Known"].items()
+        [written.get(name, name), chosen.get(name, "-"), title] for name, title in response["Known"].items()
     ]
-    out.table(table(["preference", "set to", "meaning"], rows))
+    out.print_table(build_table(["preference", "set to", "meaning"], rows))

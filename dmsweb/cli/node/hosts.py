@@ -12,21 +12,23 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
+from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.client import Client
-from dmsweb.cli.common.output import Output, table
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.common.simple import says
+from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.launch import control
 from node.pages.rules.states import get_state_label
 
-LOOK_S = 0.5
+POLL_S = 0.5
 
 
-@verb("hosts", help="List the machines that can run the site, and whether it would outlive the loss of each.")
-@says("/dms/node/hosts/list")
+@cli_command(
+    "hosts", help="List the machines that can run the site, and whether it would outlive the loss of each."
+)
+@call_and_print("/dms/node/hosts/list")
 def hosts(out: Output, answer: answers.HostsResponse) -> None:
     if not answer["Hosts"]:
-        out.line(f"the site has one host, and stops with it; {DMS} invite --host adds another")
+        out.print_line(f"the site has one host, and stops with it; {DMS} invite --host adds another")
         return
     rows = [
         [
@@ -42,37 +44,39 @@ def hosts(out: Output, answer: answers.HostsResponse) -> None:
         for host in answer["Hosts"]
     ]
     risks = [[f"{risk['Text']}; {risk['Hint']}" for risk in host["Risks"]] for host in answer["Hosts"]]
-    out.listing(table(("host", "role", "address", "without it, the site"), rows), risks)
+    out.print_listing(build_table(("host", "role", "address", "without it, the site"), rows), risks)
 
 
-@verb("hand-over", help="Let another host lead the site, and wait until it does. Workloads keep running.")
+@cli_command(
+    "hand-over", help="Let another host lead the site, and wait until it does. Workloads keep running."
+)
 @click.argument("name", default="")
 def hand_over(session: Session, name: str) -> None:
     """Ask the leader to stop, and then ask the site who leads until that is the chosen host."""
     chosen = session.call("/dms/node/hosts/lead", {"To": name})
     session.output.log(f"waiting for {chosen['Name']}; the site does not answer for a few seconds")
-    leader_await(session.client, chosen["Name"])
+    wait_for_leader(session.client, chosen["Name"])
     session.show(chosen, f"{chosen['Name']} leads the site at {chosen['URL']}")
 
 
-def leader_await(client: Client, name: str = "") -> None:
+def wait_for_leader(client: Client, name: str = "") -> None:
     """Wait until the site answers under the named leader, or under any. Raises Refusal."""
     until = time.monotonic() + NUMBERS.ready_timeout_s
-    while not (leader := _leader(client)) or name not in ("", leader):
+    while not (leader := _fetch_leader_name(client)) or name not in ("", leader):
         if time.monotonic() > until:
             hint = f"log/supervisor.log in its home says why; {DMS} machines hosts on a host says who leads"
             raise Refusal("no_successor", f"{name or 'the host'} does not lead yet", status=504, hint=hint)
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
-def _leader(client: Client) -> str:
+def _fetch_leader_name(client: Client) -> str:
     """Return the name of the leader; empty while the site does not answer."""
     if client.local:
-        status = control.status(client.home)
+        status = control.read_site_status(client.home)
         if not status["ready"]:
             return ""
         client = replace(client, url=status["url"])
     with suppress(Refusal):
-        listed = client.call("/dms/node/hosts/list", {})["Hosts"]
-        return next((str(host["Name"]) for host in listed if host["Leads"]), "")
+        site_hosts = client.call("/dms/node/hosts/list", {})["Hosts"]
+        return next((str(host["Name"]) for host in site_hosts if host["Leads"]), "")
     return ""

@@ -10,14 +10,14 @@ import click
 from capabilities.rules.product import DMS
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.common.output import Output, table
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.session import Session, cli_command
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.formats import format_core_number, format_gib
 from node.pages.rules.states import get_state_label
 
 
-@verb(
+@cli_command(
     "lending",
     help="Show what runs on this site's machines for other sites. With pause, take no new work from them until "
     "resume. With --now, their running work leaves, too. The people of this site are not affected.",
@@ -51,8 +51,8 @@ def lending(
         name: value for name, value in {"Now": evict, "ForSeconds": duration_s, "Node": node}.items() if value
     }
     path, request = ("pause", {"Pause": action == "pause", **options}) if action else ("status", {})
-    answer: answers.LendingResponse = session.call(f"/dms/node/onboarding/lending/{path}", request)
-    session.show(answer, partial(_print_lending, answer))
+    response: answers.LendingResponse = session.call(f"/dms/node/onboarding/lending/{path}", request)
+    session.show(response, partial(_print_lending, response))
 
 
 def count_seconds_until(time_of_day: time, now: datetime) -> float:
@@ -61,14 +61,14 @@ def count_seconds_until(time_of_day: time, now: datetime) -> float:
     return datetime.combine(day, time_of_day, now.tzinfo).timestamp() - now.timestamp()
 
 
-def _print_lending(answer: answers.LendingResponse, out: Output) -> None:
-    machines = answer["Machines"]
-    if answer["Paused"]:
-        out.line(f"{answer['PausedBy']} has paused lending; {DMS} lending resume ends the pause")
+def _print_lending(response: answers.LendingResponse, out: Output) -> None:
+    machines = response["Machines"]
+    if response["Paused"]:
+        out.print_line(f"{response['PausedBy']} has paused lending; {DMS} lending resume ends the pause")
     elif not machines or not all(machine["Draining"] for machine in machines):
-        out.line(f"this site lends to {', '.join(answer['Sites']) or 'no other site yet'}")
+        out.print_line(f"this site lends to {', '.join(response['Sites']) or 'no other site yet'}")
     for machine in machines:
-        out.line(_describe_machine(machine))
+        out.print_line(_describe_machine(machine))
     rows = [
         [
             work["ID"][:8],
@@ -76,11 +76,11 @@ def _print_lending(answer: answers.LendingResponse, out: Output) -> None:
             work["Site"],
             work["Machine"],
             get_state_label(work["Status"]),
-            _size(work["Size"]),
+            _format_amount(work["Size"]),
         ]
-        for work in answer["Work"]
+        for work in response["Work"]
     ]
-    for guest in answer.get("Sleeping", ()):
+    for guest in response.get("Sleeping", ()):
         disk = f"{format_byte_size(guest['DiskBytes'])} of disk"
         rows.append(
             [
@@ -93,16 +93,16 @@ def _print_lending(answer: answers.LendingResponse, out: Output) -> None:
             ]
         )
     if rows:
-        out.table(table(["id", "name", "for", "machine", "state", "size"], rows))
+        out.print_table(build_table(["id", "name", "for", "machine", "state", "size"], rows))
 
 
 def _describe_machine(machine: answers.LentMachine) -> str:
-    name, lent = machine["Name"], _size(machine["Lent"])
+    name, lent = machine["Name"], _format_amount(machine["Lent"])
     if closed := "it is drained" if machine["Draining"] else machine.get("Pause"):
         return f"{name}: {closed}" + (f"; guests still hold {lent}" if machine["Lent"]["Centicores"] else "")
-    return f"{name} lends {lent} of {_size(machine['Offered'])}"
+    return f"{name} lends {lent} of {_format_amount(machine['Offered'])}"
 
 
-def _size(amount: answers.Amount) -> str:
+def _format_amount(amount: answers.Amount) -> str:
     unit = "core" if amount["Centicores"] == 100 else "cores"
     return f"{format_core_number(amount['Centicores'])} {unit} and {format_gib(amount['MemoryBytes'])} GiB"

@@ -5,10 +5,12 @@ from __future__ import annotations
 import click
 
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.session import Session, cli_command
 
 
-@verb("logger", help="Show how the node logs and where it sends log lines and traces. The options change it.")
+@cli_command(
+    "logger", help="Show how the node logs and where it sends log lines and traces. The options change it."
+)
 @click.option("--level", help="Lowest level to log: debug, info, warning, error or critical.")
 @click.option("--interval", type=int, help="Seconds between two transmissions.")
 @click.option(
@@ -42,20 +44,24 @@ def logger(
     }
     if changes := {name: value for name, value in settings.items() if value is not None}:
         session.call("/dms/node/logger/config", changes)
-    found = session.call("/dms/node/logger/status")
+    status = session.call("/dms/node/logger/status")
 
-    def people(out: Output) -> None:
-        out.line(f"level {found['level']}, lines go to {found['target'] or 'the files in log/ only'}")
-        if found["target"]:
-            key = "with a key" if found["api_key"] else "without a key"
-            out.line(f"every {found['interval']} s, {key}; {found['sent']} sent, {found['dropped']} dropped")
-        if found.get("refused"):  # a site of an earlier release does not send it
-            out.line(f"the server refused {found['refused']} of the dropped lines: {found['refusal']}")
-        if found["fault"]:
-            out.line(f"the last transmission failed: {found['fault']}")
-        if found.get("traces"):
-            out.line(f"traces go to {found['traces']}; {found['spans_sent']} spans sent")
-            if found["traces_fault"]:
-                out.line(f"{found['spans_dropped']} spans were dropped: {found['traces_fault']}")
+    def render(out: Output) -> None:
+        out.print_line(f"level {status['level']}, lines go to {status['target'] or 'the files in log/ only'}")
+        if status["target"]:
+            key = "with a key" if status["api_key"] else "without a key"
+            out.print_line(
+                f"every {status['interval']} s, {key}; {status['sent']} sent, {status['dropped']} dropped"
+            )
+        if status.get("refused"):  # a site of an earlier release does not send it
+            out.print_line(
+                f"the server refused {status['refused']} of the dropped lines: {status['refusal']}"
+            )
+        if status["fault"]:
+            out.print_line(f"the last transmission failed: {status['fault']}")
+        if status.get("traces"):
+            out.print_line(f"traces go to {status['traces']}; {status['spans_sent']} spans sent")
+            if status["traces_fault"]:
+                out.print_line(f"{status['spans_dropped']} spans were dropped: {status['traces_fault']}")
 
-    session.show(found, people)
+    session.show(status, render)

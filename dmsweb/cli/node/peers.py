@@ -10,20 +10,20 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.output import EXIT_FAILED, Output, table
-from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.common.simple import Cells, lists, says
-from dmsweb.cli.common.ways import told
+from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
+from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
+from dmsweb.cli.common.remaining_access import print_remaining_access
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from node.pages.rules.states import get_state_label
 
-peers = verbs(
+peers = create_command_group(
     "peers",
     help="Show and manage other sites, and the messages that have not reached them.",
 )
 
 
-@verb("list", help="List the sites that this site knows, and whether they answer.", group=peers)
-@lists("/dms/node/peers/list", "Peers", paged=True)
+@cli_command("list", help="List the sites that this site knows, and whether they answer.", group=peers)
+@call_and_print_table("/dms/node/peers/list", "Peers", paged=True)
 def listing(peer: answers.PeerEntry) -> Cells:
     return {
         "name": peer["name"] or peer["did"][-12:],
@@ -37,26 +37,29 @@ def listing(peer: answers.PeerEntry) -> Cells:
     }
 
 
-@verb("self", help="Show this site's DID, peer id and addresses.", group=peers)
-@says("/dms/node/peers/self")
+@cli_command("self", help="Show this site's DID, peer id and addresses.", group=peers)
+@call_and_print("/dms/node/peers/self")
 def own(out: Output, answer: answers.PeerAddrInfoResponse) -> None:
-    out.json(answer)
+    out.print_json(answer)
 
 
-@verb("dht", help="Show the peers in the routing table of the DHT.", group=peers)
-@lists("/dms/node/peers/dht", "Peers")
+@cli_command("dht", help="Show the peers in the routing table of the DHT.", group=peers)
+@call_and_print_table("/dms/node/peers/dht", "Peers")
 def dht(peer: answers.DhtRow) -> Cells:
     return {"peer id": peer["id"], "addresses": " ".join(peer["addresses"])}
 
 
-@verb("score", help="Show the gossip score of each connected peer, and what it means.", group=peers)
+@cli_command("score", help="Show the gossip score of each connected peer, and what it means.", group=peers)
 def score(session: Session) -> None:
-    answer = session.call("/dms/node/peers/score")
-    lines = [[peer, f"{one['Score']:.1f}", one["Meaning"]] for peer, one in answer["Score"].items()]
-    session.show(answer, lambda out: out.table(table(["peer id", "score", "meaning"], lines)))
+    response = session.call("/dms/node/peers/score")
+    lines = [
+        [peer, f"{peer_score['Score']:.1f}", peer_score["Meaning"]]
+        for peer, peer_score in response["Score"].items()
+    ]
+    session.show(response, lambda out: out.print_table(build_table(["peer id", "score", "meaning"], lines)))
 
 
-@verb(
+@cli_command(
     "connect",
     help="Connect to a site by its https:// address, multiaddr, DID or peer id, and remember it.",
     group=peers,
@@ -64,91 +67,98 @@ def score(session: Session) -> None:
 @click.argument("address")
 def connect(session: Session, address: str) -> None:
     """Connect to a site. On failure, print the step that failed and exit with code 1."""
-    answer = session.call("/dms/node/peers/connect", {"Address": address})
-    session.show(answer, lambda out: _connected(out, answer))
-    if answer["Status"] != "CONNECTED":
+    response = session.call("/dms/node/peers/connect", {"Address": address})
+    session.show(response, lambda out: _print_connect_result(out, response))
+    if response["Status"] != "CONNECTED":
         session.exit(EXIT_FAILED)
 
 
-def _connected(out: Output, answer: answers.ConnectResponse) -> None:
-    if answer["Status"] == "CONNECTED":
-        out.line(f"connected to {answer['DID']}, {answer['RTT']} ms")
+def _print_connect_result(out: Output, response: answers.ConnectResponse) -> None:
+    if response["Status"] == "CONNECTED":
+        out.print_line(f"connected to {response['DID']}, {response['RTT']} ms")
         return
-    out.log(f"dms: failed at the step {answer['Step']}: {answer['Error']}")
-    if answer.get("Hint"):
-        out.log(answer["Hint"])
+    out.log(f"dms: failed at the step {response['Step']}: {response['Error']}")
+    if response.get("Hint"):
+        out.log(response["Hint"])
 
 
-@verb("ping", help="Measure how long a site takes to answer, and compare the clocks.", group=peers)
+@cli_command("ping", help="Measure how long a site takes to answer, and compare the clocks.", group=peers)
 @click.argument("site")
 def ping(session: Session, site: str) -> None:
     """Send a hello to a site. Exit with code 1 if it does not answer."""
-    answer = session.call("/dms/node/peers/ping", {"Host": site})
-    session.show(answer, lambda out: _pinged(out, answer))
-    if answer.get("Error"):
+    response = session.call("/dms/node/peers/ping", {"Host": site})
+    session.show(response, lambda out: _print_ping_result(out, response))
+    if response.get("Error"):
         session.exit(EXIT_FAILED)
 
 
-def _pinged(out: Output, answer: answers.PingResponse) -> None:
-    if answer.get("Error"):
-        out.log(f"dms: {answer['Error']}")
+def _print_ping_result(out: Output, response: answers.PingResponse) -> None:
+    if response.get("Error"):
+        out.log(f"dms: {response['Error']}")
         return
-    out.line(f"{answer.get('RTTMilliseconds', answer['RTT'])} ms")
-    if answer.get("Clock"):
-        out.line(answer["Clock"])
+    out.print_line(f"{response.get('RTTMilliseconds', response['RTT'])} ms")
+    if response.get("Clock"):
+        out.print_line(response["Clock"])
 
 
-@verb("block", help="Refuse a site's messages, and send it none.", group=peers)
+@cli_command("block", help="Refuse a site's messages, and send it none.", group=peers)
 @click.argument("did")
 @click.option("--reason", default="", help="Shown to the site when its messages are refused.")
-@says("/dms/node/peers/block", DID="did", Reason="reason")
+@call_and_print("/dms/node/peers/block", DID="did", Reason="reason")
 def block(out: Output, answer: answers.BlockResponse) -> None:
-    told(out, f"blocked {answer['DID']}", answer.get("Ways", ()))
+    print_remaining_access(out, f"blocked {answer['DID']}", answer.get("Ways", ()))
 
 
-@verb("unblock", help="Unblock a site; it gets its earlier rights back.", group=peers)
+@cli_command("unblock", help="Unblock a site; it gets its earlier rights back.", group=peers)
 @click.argument("did")
-@says("/dms/node/peers/unblock", DID="did")
+@call_and_print("/dms/node/peers/unblock", DID="did")
 def unblock(answer: answers.BlockResponse) -> str:
     return f"unblocked {answer['DID']}"
 
 
-@verb("outgoing", help="List messages to other sites that have not arrived.", group=peers)
+@cli_command("outgoing", help="List messages to other sites that have not arrived.", group=peers)
 @click.option("--undelivered", is_flag=True, help="List only messages that the site no longer tries to send.")
 def outgoing(session: Session, undelivered: bool) -> None:
-    answer = session.call("/dms/node/peers/outgoing", {"State": "undelivered" if undelivered else ""})
+    response = session.call("/dms/node/peers/outgoing", {"State": "undelivered" if undelivered else ""})
     lines = [
-        [str(one["id"]), one["name"] or one["did"][-12:], get_state_label(one["state"]), one["behavior"]]
-        + [one["since"][:16], str(one["tries"]), one["why"]]
-        for one in answer["Messages"]
+        [
+            str(message["id"]),
+            message["name"] or message["did"][-12:],
+            get_state_label(message["state"]),
+            message["behavior"],
+        ]
+        + [message["since"][:16], str(message["tries"]), message["why"]]
+        for message in response["Messages"]
     ]
     headers = ["id", "to", "state", "behavior", "since", "tries", "why"]
-    session.show(answer, lambda out: out.table(table(headers, lines)))
+    session.show(response, lambda out: out.print_table(build_table(headers, lines)))
 
 
-@verb("resend", help="Send an undelivered message again.", group=peers)
+@cli_command("resend", help="Send an undelivered message again.", group=peers)
 @click.argument("number", type=int)
-@says("/dms/node/peers/outgoing/again", ID="number")
+@call_and_print("/dms/node/peers/outgoing/again", ID="number")
 def resend(number: int) -> str:
     return f"message {number} is on its way again"
 
 
-@verb("discard", help="Delete an undelivered message; it is never sent.", group=peers)
+@cli_command("discard", help="Delete an undelivered message; it is never sent.", group=peers)
 @click.argument("number", type=int)
-@says("/dms/node/peers/outgoing/discard", ID="number")
+@call_and_print("/dms/node/peers/outgoing/discard", ID="number")
 def discard(number: int) -> str:
     return f"message {number} is discarded"
 
 
-@verb("end", help="End the agreement with a site. It stays out until it is invited again.", group=peers)
+@cli_command(
+    "end", help="End the agreement with a site. It stays out until it is invited again.", group=peers
+)
 @click.argument("did")
-@says("/dms/node/peers/end", DID="did")
+@call_and_print("/dms/node/peers/end", DID="did")
 def end(out: Output, answer: answers.PeerEndResponse) -> None:
-    out.line(f"ended the agreement with {answer['DID']}; {answer['Revoked']} token(s) revoked")
+    out.print_line(f"ended the agreement with {answer['DID']}; {answer['Revoked']} token(s) revoked")
     out.log("the site stays out until it is invited again; its jobs here are stopped")
 
 
-@verb("invite", help="Create a link with which another site joins this one.")
+@cli_command("invite", help="Create a link with which another site joins this one.")
 @click.option(
     "--pool", is_flag=True, help="Pool the machines: each site can run its deployments on those of the other."
 )
@@ -197,10 +207,10 @@ def invite(
         # A site of an earlier release refuses a member that it does not know.
         invited = session.call("/dms/node/workers/invite", {"Node": node, **({"Host": True} if host else {})})
         if host:
-            from dmsweb.cli.node.hosts import leader_await
+            from dmsweb.cli.node.hosts import wait_for_leader
 
-            leader_await(session.client)  # the first invitation starts the site again
-        session.show(invited, lambda out: _invited_worker(out, invited))
+            wait_for_leader(session.client)  # the first invitation starts the site again
+        session.show(invited, lambda out: _print_worker_invitation(out, invited))
         return
     if node:
         raise click.UsageError("--node needs --worker or --host")
@@ -212,71 +222,71 @@ def invite(
         "MemberDays": member_days,
         "Note": note,
     }
-    answer = session.call("/dms/node/peers/invite", request)
-    session.show(answer, lambda out: _invited(out, answer))
+    response = session.call("/dms/node/peers/invite", request)
+    session.show(response, lambda out: _print_invitation(out, response))
 
 
-def _invited_worker(out: Output, answer: answers.WorkerInviteResponse) -> None:
-    out.line(answer["Command"])
+def _print_worker_invitation(out: Output, response: answers.WorkerInviteResponse) -> None:
+    out.print_line(response["Command"])
     out.log(
-        f"\nThe command works once, on one machine, until {answer['ExpiresAt'][:16]}. "
-        f"The machine needs a checkout of release {answer['Release']}."
+        f"\nThe command works once, on one machine, until {response['ExpiresAt'][:16]}. "
+        f"The machine needs a checkout of release {response['Release']}."
     )
     out.log(
         "Whoever uses it gets access to the site's database and broker, and can do everything that the site can."
     )
-    for text in answer["Warnings"]:
+    for text in response["Warnings"]:
         out.log(f"note: {text}")
 
 
-def _invited(out: Output, answer: answers.PeersInviteResponse) -> None:
-    out.line(answer["Link"])
+def _print_invitation(out: Output, response: answers.PeersInviteResponse) -> None:
+    out.print_line(response["Link"])
     out.log(
-        f"\nThe link works for one site until {answer['ExpiresAt'][:16]}; whoever has it can join. At that site, run:"
+        f"\nThe link works for one site until {response['ExpiresAt'][:16]}; whoever has it can join. At that site, run:"
     )
     out.log(f"  {DMS} join LINK")
-    _both(out, "the other site", "this site", answer)
-    for text in answer.get("Warnings", ()):
+    _print_mutual_grants(out, "the other site", "this site", response)
+    for text in response.get("Warnings", ()):
         out.log(f"note: {text}")
 
 
-def _both(
-    out: Output, they: str, we: str, answer: answers.PeersInviteResponse | answers.PreviewResponse
+def _print_mutual_grants(
+    out: Output, they: str, we: str, response: answers.PeersInviteResponse | answers.PreviewResponse
 ) -> None:
-    _gets(out, f"what {they} may do here:", answer["They"])
-    _gets(out, f"what {we} may do there:", answer["We"])
-    out.log(f"valid until {answer['Until'][:16]}; neither site becomes a root of the other")
+    _print_grants(out, f"what {they} may do here:", response["They"])
+    _print_grants(out, f"what {we} may do there:", response["We"])
+    out.log(f"valid until {response['Until'][:16]}; neither site becomes a root of the other")
 
 
-def _gets(out: Output, title: str, given: Iterable[answers.Given]) -> None:
+def _print_grants(out: Output, title: str, grants: Iterable[answers.Given]) -> None:
     out.log(title)
-    for one in given:
-        out.log(f"  - {one['words']} ({one['path']})")
+    for grant in grants:
+        out.log(f"  - {grant['words']} ({grant['path']})")
 
 
-@verb("join", help="Join the site that created a link.")
+@cli_command("join", help="Join the site that created a link.")
 @click.argument("link")
 @click.option("--yes", is_flag=True, help="Agree without a question to what each site may do.")
 def join(session: Session, link: str, yes: bool) -> None:
     """Show what each site may do at the other, and join if the user agrees."""
-    shown = session.call("/dms/node/peers/join/preview", {"Link": link})
+    preview = session.call("/dms/node/peers/join/preview", {"Link": link})
     if not session.json or not yes:
         session.output.log(
-            f"{shown['Name']} ({shown['DID']}) at {', '.join(shown['Addresses'])} invites this site."
+            f"{preview['Name']} ({preview['DID']}) at {', '.join(preview['Addresses'])} invites this site."
         )
-        _both(session.output, shown["Name"] or "the other site", "this site", shown)
+        _print_mutual_grants(session.output, preview["Name"] or "the other site", "this site", preview)
     if not yes and not (sys.stdin.isatty() and click.confirm("Join?", err=True)):
         raise Refusal(
             "consent_needed",
             "joining needs your consent; nothing has been changed",
             hint=f"{DMS} join LINK --yes agrees",
-            **shown,
+            **preview,
         )
-    answer = session.call("/dms/node/peers/join", {"Link": link})
-    session.show(answer, lambda out: _joined(out, answer))
+    response = session.call("/dms/node/peers/join", {"Link": link})
+    session.show(response, lambda out: _print_join_result(out, response))
 
 
-def _joined(out: Output, answer: answers.JoinResponse) -> None:
-    out.line(f"joined {answer['Name']} ({answer['DID']})")
-    if answer.get("Clock"):
-        out.log(f"{answer['Clock']}: set the clocks")
+def _print_join_result(out: Output, response: answers.JoinResponse) -> None:
+    out.print_line(f"joined {response['Name']} ({response['DID']})")
+    if response.get("Clock"):
+        out.log(f"{response['Clock']}: set the clocks")

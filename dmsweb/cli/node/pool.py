@@ -6,11 +6,11 @@ import click
 
 from capabilities.rules.product import DMS
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.listing import age
-from dmsweb.cli.common.options import Finite
-from dmsweb.cli.common.output import Output, table
-from dmsweb.cli.common.session import verb
-from dmsweb.cli.common.simple import says
+from dmsweb.cli.common.behavior_commands import call_and_print
+from dmsweb.cli.common.listing import format_age
+from dmsweb.cli.common.options import FiniteNumber
+from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.session import cli_command
 from node.pages.rules.formats import format_core_number, format_gib
 from node.pages.rules.states import get_state_label
 
@@ -26,28 +26,32 @@ HEADERS = (
 )
 
 
-@verb("list", help="List your own and lent machines, with their free room and prices.")
+@cli_command("list", help="List your own and lent machines, with their free room and prices.")
 @click.option("--gpu", is_flag=True, help="Only machines with a free GPU.")
 @click.option("--no-charge", is_flag=True, help="Only machines that cost nothing.")
-@click.option("--cores", "least", type=Finite(0), default=0, help="Only machines with so many free cores.")
-@click.option("--memory", type=Finite(0), default=0, metavar="GIB", help="And with so much free memory.")
-@says(
+@click.option(
+    "--cores", "least", type=FiniteNumber(0), default=0, help="Only machines with so many free cores."
+)
+@click.option(
+    "--memory", type=FiniteNumber(0), default=0, metavar="GIB", help="And with so much free memory."
+)
+@call_and_print(
     "/dms/node/deployment/plan/machines", GPU="gpu", NoCharge="no_charge", Cores="least", MemoryGiB="memory"
 )
 def machines(
     out: Output, answer: answers.PoolResponse, gpu: bool, no_charge: bool, least: float, memory: float
 ) -> None:
     out.wide = True  # a price that is cut would mislead
-    listed = [(site, one) for site in answer["Sites"] for one in site["Machines"]]
-    notes = [_list_notes(machine) for _, machine in listed]
-    out.listing(table(HEADERS, [_cells(*pair) for pair in listed]), notes)
+    site_machines = [(site, pool_machine) for site in answer["Sites"] for pool_machine in site["Machines"]]
+    notes = [_list_notes(machine) for _, machine in site_machines]
+    out.print_listing(build_table(HEADERS, [_build_machine_row(*pair) for pair in site_machines]), notes)
     for site in answer["Sites"]:
         if site["Why"]:
-            out.line(f"{site['Name']} does not answer: {site['Why']}")
+            out.print_line(f"{site['Name']} does not answer: {site['Why']}")
     if answer["OwnOnly"]:
-        out.line(f"no lent machine is listed: {answer['OwnOnly']}")
+        out.print_line(f"no lent machine is listed: {answer['OwnOnly']}")
     elif len(answer["Sites"]) == 1 and not any((gpu, no_charge, least, memory)):
-        out.line(f"no other site lends to this one; {DMS} invite --pool invites one")
+        out.print_line(f"no other site lends to this one; {DMS} invite --pool invites one")
 
 
 def _list_notes(machine: answers.PoolMachine) -> list[str]:
@@ -57,22 +61,26 @@ def _list_notes(machine: answers.PoolMachine) -> list[str]:
     return notes
 
 
-def _cells(site: answers.PoolSite, machine: answers.PoolMachine) -> list[str]:
-    told = "CenticoresFree" in machine
+def _build_machine_row(site: answers.PoolSite, machine: answers.PoolMachine) -> list[str]:
+    reports_capacity = "CenticoresFree" in machine
     gpus = (f"{kind['Free']} of {kind['Offered']} {kind['Name']}" for kind in machine["GPUs"])
     return [
         machine["Name"],
         site["Name"] if site["DID"] else "your site",
         get_state_label(machine["State"] if site["Current"] else "not answering"),
         ", ".join(gpus),
-        _of(format_core_number(machine["CenticoresFree"]), format_core_number(machine.get("Centicores") or 0))
-        if told
+        _format_free_of_offered(
+            format_core_number(machine["CenticoresFree"]), format_core_number(machine.get("Centicores") or 0)
+        )
+        if reports_capacity
         else "",
-        _of(format_gib(machine["MemoryFreeBytes"]), format_gib(machine.get("MemoryBytes") or 0))
-        if told
+        _format_free_of_offered(
+            format_gib(machine["MemoryFreeBytes"]), format_gib(machine.get("MemoryBytes") or 0)
+        )
+        if reports_capacity
         else "",
-        f"{age(site['AnsweredAt'])} ago" if "AnsweredAt" in site else "",
-        machine["Price"] or ("no charge" if told else ""),
+        f"{format_age(site['AnsweredAt'])} ago" if "AnsweredAt" in site else "",
+        machine["Price"] or ("no charge" if reports_capacity else ""),
     ]
 
 
@@ -86,9 +94,9 @@ def _describe_gpus(kind: answers.PoolGpus) -> str:
         "its owner uses {}": kind.get("UsedByOwner"),
         "{} faulty": kind.get("Faulty"),
     }
-    known = ", ".join(pattern.format(value) for pattern, value in details.items() if value)
-    return known and f"{kind['Name']}: {known}"
+    description = ", ".join(pattern.format(value) for pattern, value in details.items() if value)
+    return description and f"{kind['Name']}: {description}"
 
 
-def _of(free: str, offered: str) -> str:
+def _format_free_of_offered(free: str, offered: str) -> str:
     return free if offered == "0" else f"{free} of {offered}"

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import click
 
-from dmsweb.cli.common.output import Output, table
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.session import Session, cli_command
 
 
-@verb(
+@cli_command(
     "queue",
     help="Show who waits in the queue, in which order and why. With NAME and WEIGHT, set how much a team or person may "
     "use compared with others.",
@@ -23,22 +23,27 @@ def queue(session: Session, name: str, weight: float | None) -> None:
         share = session.call("/dms/node/queue/share", {"Name": name, "Share": weight})
         session.show(share, f"the weight of {share['Name']} is {share['Share']:g}")
         return
-    answer = session.call("/dms/node/queue/list", {})
+    response = session.call("/dms/node/queue/list", {})
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         rows = [
             [
-                str(one["Place"]),
-                one["Name"] or "another deployment",
-                one["Team"] or one["Owner"],
-                one["Why"],
-                one["Reason"].removeprefix("queued: "),
+                str(waiter["Place"]),
+                waiter["Name"] or "another deployment",
+                waiter["Team"] or waiter["Owner"],
+                waiter["Why"],
+                waiter["Reason"].removeprefix("queued: "),
             ]
-            for one in answer["Waiting"]
+            for waiter in response["Waiting"]
         ]
-        out.table(table(["place", "deployment", "of", "because", "waits for"], rows), "nobody waits")
-        groups = [[one["Name"], f"{one['Share']:g}", f"{one['UsedOfShare']:.0%}"] for one in answer["Groups"]]
+        out.print_table(
+            build_table(["place", "deployment", "of", "because", "waits for"], rows), "nobody waits"
+        )
+        groups = [
+            [group["Name"], f"{group['Share']:g}", f"{group['UsedOfShare']:.0%}"]
+            for group in response["Groups"]
+        ]
         if groups:
-            out.table(table(["team or person", "weight", "entitlement used"], groups))
+            out.print_table(build_table(["team or person", "weight", "entitlement used"], groups))
 
-    session.show(answer, people)
+    session.show(response, render)

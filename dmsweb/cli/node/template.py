@@ -10,19 +10,19 @@ import click
 
 from deployments.spec.template.rules import summarize_template_names
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.command_line import invoke
-from dmsweb.cli.common.output import table
-from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.common.simple import Cells, lists, says
+from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
+from dmsweb.cli.common.command_line import invoke_command
+from dmsweb.cli.common.output import build_table
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.files.repository import FETCH_S
 
-template = verbs("template", help="Deploy a template, or add templates from Git repositories.")
+template = create_command_group("template", help="Deploy a template, or add templates from Git repositories.")
 TEMPLATES: Final = "/dms/node/deployment/list/templates"
 # The form takes the values of these kinds on a line each, or as words.
-JOINED: Final = {"variables": "\n", "paths": " ", "mounts": " "}
+SEPARATORS: Final = {"variables": "\n", "paths": " ", "mounts": " "}
 
 
-@verb("show", help="List the templates, or the fields of one.", group=template)
+@cli_command("show", help="List the templates, or the fields of one.", group=template)
 @click.argument("name", default="")
 @click.option(
     "--search", default="", metavar="WORDS", help="List those with these words in name, description or tags."
@@ -30,27 +30,35 @@ JOINED: Final = {"variables": "\n", "paths": " ", "mounts": " "}
 @click.option("--group", default="", help="List those of this group.")
 def show(session: Session, name: str, search: str, group: str) -> None:
     if not name:
-        answer = session.call(TEMPLATES, {"Search": search, "Group": group})
+        response = session.call(TEMPLATES, {"Search": search, "Group": group})
         cells = [
-            [one["Name"], one["Group"], ". ".join(filter(None, (_warning(one), one["About"])))]
-            for one in answer["Templates"]
+            [
+                summary["Name"],
+                summary["Group"],
+                ". ".join(filter(None, (_describe_obstacle(summary), summary["About"]))),
+            ]
+            for summary in response["Templates"]
         ]
-        listed = table(("template", "group", "about"), cells)
-        session.show(answer, lambda out: out.listing(listed, empty="the site has no such templates"))
+        templates_table = build_table(("template", "group", "about"), cells)
+        session.show(
+            response, lambda out: out.print_listing(templates_table, empty="the site has no such templates")
+        )
         return
-    found = _template(session, name)
+    view = _fetch_template(session, name)
     rows = [
         [
-            _option(one),
-            one["Default"] or "(required)" * one["Required"],
-            ". ".join(text for text in (one["Label"], one["Description"]) if text not in ("", one["Name"])),
+            _format_option_name(field),
+            field["Default"] or "(required)" * field["Required"],
+            ". ".join(
+                text for text in (field["Label"], field["Description"]) if text not in ("", field["Name"])
+            ),
         ]
-        for one in found["Fields"]
+        for field in view["Fields"]
     ]
-    session.show(found, lambda out: out.listing(table(("option", "default", "about"), rows)))
+    session.show(view, lambda out: out.print_listing(build_table(("option", "default", "about"), rows)))
 
 
-@verb(
+@cli_command(
     "deploy",
     help="Deploy a template. Its fields are options, which `template show NAME` lists; those of `deploy` work, too.",
     group=template,
@@ -72,77 +80,80 @@ def deploy(
     session: Session, name: str, words: tuple[str, ...], only_print: bool, update: bool, sleep_after: str
 ) -> None:
     """Let the site fill the template, and go on as `deploy`."""
-    fields = _template(session, name)["Fields"]
+    fields = _fetch_template(session, name)["Fields"]
     options = [
-        click.Option([_option(one), f"field{place}"], multiple=True) for place, one in enumerate(fields)
+        click.Option([_format_option_name(field), f"field{index}"], multiple=True)
+        for index, field in enumerate(fields)
     ]
     reader = click.Command(name, params=[*options], add_help_option=False)
     read = reader.make_context(name, list(words), ignore_unknown_options=True, allow_extra_args=True)
     values = {
-        one["Name"]: JOINED[one["Kind"]].join(given) if one["Kind"] in JOINED else given[-1]
-        for place, one in enumerate(fields)
-        if (given := read.params[f"field{place}"])
+        field["Name"]: SEPARATORS[field["Kind"]].join(field_values)
+        if field["Kind"] in SEPARATORS
+        else field_values[-1]
+        for index, field in enumerate(fields)
+        if (field_values := read.params[f"field{index}"])
     }
-    answer = session.call(
+    response = session.call(
         "/dms/node/deployment/plan/template",
         {"Name": name, "Values": values, "Update": update, "SleepAfter": sleep_after},
     )
     if only_print:
-        session.show(answer, answer["Ensemble"].rstrip())
+        session.show(response, response["Ensemble"].rstrip())
         return
-    for text in answer["Differences"]:
+    for text in response["Differences"]:
         session.output.log(f"differs: {text}")
-    for url in answer["Addresses"]:
+    for url in response["Addresses"]:
         session.output.log(f"web address: {url}")
     with tempfile.TemporaryDirectory() as folder:
-        (file := Path(folder, "template.yaml")).write_text(answer["Ensemble"], encoding="utf-8")
-        invoke("apply" if update else "deploy", ["-f", str(file), *read.args])
+        (file := Path(folder, "template.yaml")).write_text(response["Ensemble"], encoding="utf-8")
+        invoke_command("apply" if update else "deploy", ["-f", str(file), *read.args])
 
 
-def _template(session: Session, name: str) -> answers.TemplateView:
+def _fetch_template(session: Session, name: str) -> answers.TemplateView:
     """Return a template, and warn of what it needs."""
     if not name:
         raise click.UsageError("the name of the template is empty")
     [view] = session.call(TEMPLATES, {"Name": name})["Templates"]
-    if warning := _warning(view):
+    if warning := _describe_obstacle(view):
         session.output.log(f"{view['Name']}: {warning}")
     return view
 
 
-def _warning(view: answers.TemplateView) -> str:
+def _describe_obstacle(view: answers.TemplateView) -> str:
     if view["Obstacle"]:
         return f"Cannot work here: {view['Obstacle']}"
     return f"Needs an allowance: {', '.join(view['Allowances'])}" if view["Allowances"] else ""
 
 
-def _option(field: answers.FieldView) -> str:
+def _format_option_name(field: answers.FieldView) -> str:
     """Return the option of a field. A variable keeps its spelling."""
     name = field["Name"]
     return f"--{name.replace('_', '-') if name.islower() else name}"
 
 
-@verb("add", help="Add the templates of a repository, or bring them up to date.", group=template)
+@cli_command("add", help="Add the templates of a repository, or bring them up to date.", group=template)
 @click.argument("address", metavar="https://HOST/PATH.git[#BRANCH[:FOLDER]]")
 def add(session: Session, address: str) -> None:
-    answer = session.call("/dms/node/template/add", {"Address": address}, timeout_s=FETCH_S)
-    for text in answer["Wrong"]:
+    response = session.call("/dms/node/template/add", {"Address": address}, timeout_s=FETCH_S)
+    for text in response["Wrong"]:
         session.output.log(f"left out: {text}")
-    session.show(answer, f"{answer['Name']}: {summarize_template_names(answer['Templates'])}")
+    session.show(response, f"{response['Name']}: {summarize_template_names(response['Templates'])}")
 
 
-@verb("list", help="List the repositories from which the site has templates.", group=template)
-@lists("/dms/node/template/list", "Sources")
-def listing(one: answers.TemplateSource) -> Cells:
+@cli_command("list", help="List the repositories from which the site has templates.", group=template)
+@call_and_print_table("/dms/node/template/list", "Sources")
+def listing(source: answers.TemplateSource) -> Cells:
     return {
-        "name": one["Name"],
-        "templates": summarize_template_names(one["Templates"]),
-        "address": one["Address"],
-        "commit": one["Commit"][:12],
+        "name": source["Name"],
+        "templates": summarize_template_names(source["Templates"]),
+        "address": source["Address"],
+        "commit": source["Commit"][:12],
     }
 
 
-@verb("remove", help="Remove the templates of a repository; deployments stay.", group=template)
+@cli_command("remove", help="Remove the templates of a repository; deployments stay.", group=template)
 @click.argument("name")
-@says("/dms/node/template/remove", Name="name")
+@call_and_print("/dms/node/template/remove", Name="name")
 def remove(answer: answers.TemplateSource) -> str:
     return f"the templates of {answer['Address']} are removed"

@@ -8,8 +8,8 @@ from typing import Any
 import click
 
 from deployments.billing.usage.rules import By, Period, describe_sleep_savings, format_usage_figure
-from dmsweb.cli.common.output import Output, table
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.session import Session, cli_command
 
 COLUMNS = {
     "Cores": ("cores", "cores"),
@@ -21,44 +21,49 @@ COLUMNS = {
 }
 
 
-@verb(
+@cli_command(
     "top",
     help="Show who uses and holds which resources, those with most processor time first. "
     "Over a time, each figure is multiplied by the hours.",
 )
 @click.option(
     "--by",
-    type=click.Choice([one.value for one in By]),
+    type=click.Choice([choice.value for choice in By]),
     default=By.PERSON.value,
     show_default=True,
     help="Show a line for each of these.",
 )
 @click.option(
     "--last",
-    type=click.Choice([one.value for one in Period if one is not Period.NOW]),
+    type=click.Choice([choice.value for choice in Period if choice is not Period.NOW]),
     help="Show what was used in this time; without it, what is used at the moment.",
 )
 @click.option("--node", default="", metavar="NAME", help="Only workloads on this node.")
 def top(session: Session, by: str, last: str | None, node: str) -> None:
-    answer = session.whole("/dms/node/usage/list", "Lines", By=by, Period=last or Period.NOW.value, Node=node)
+    response = session.whole(
+        "/dms/node/usage/list", "Lines", By=by, Period=last or Period.NOW.value, Node=node
+    )
 
-    def people(out: Output) -> None:
-        def cells(line: Mapping[str, Any]) -> list[str]:
+    def render(out: Output) -> None:
+        def format_cells(line: Mapping[str, Any]) -> list[str]:
             return [
                 format_usage_figure(name, line[key], now=last is None) for key, (name, _) in COLUMNS.items()
             ]
 
-        freed: Mapping[str, Any] = answer.get("Freed", {})
-        if words := describe_sleep_savings(
+        freed: Mapping[str, Any] = response.get("Freed", {})
+        if freed_summary := describe_sleep_savings(
             {name: freed.get(key, 0) for key, (name, _) in COLUMNS.items()}, now=last is None
         ):
-            out.log(words)
-        if not answer["Lines"]:
-            out.line("nothing runs" if last is None else "nothing ran in this time")
+            out.log(freed_summary)
+        if not response["Lines"]:
+            out.print_line("nothing runs" if last is None else "nothing ran in this time")
             return
-        rows = [[line["Name"], *cells(line)] for line in answer["Lines"]]
-        out.table(
-            table([by, *(title for _, title in COLUMNS.values())], [*rows, ["all", *cells(answer["Sum"])]])
+        rows = [[line["Name"], *format_cells(line)] for line in response["Lines"]]
+        out.print_table(
+            build_table(
+                [by, *(title for _, title in COLUMNS.values())],
+                [*rows, ["all", *format_cells(response["Sum"])]],
+            )
         )
 
-    session.show(answer, people)
+    session.show(response, render)

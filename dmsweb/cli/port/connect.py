@@ -17,10 +17,10 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.subnet.clients.rules import Tunnel, generate_wireguard_keys, render_wireguard_config
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.completion import deployment_names
+from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.common.output import Output, moment
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.output import Output, format_timestamp
+from dmsweb.cli.common.session import Session, cli_command
 
 HOST: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}")
 # `wg-quick` names the interface after the file, and Linux limits such names.
@@ -28,12 +28,12 @@ FILE: Final = re.compile(r"[A-Za-z0-9_=+.-]{1,15}\.conf")
 POLL_S: Final = 0.25
 
 
-@verb(
+@cli_command(
     "connect",
     help="Print a WireGuard configuration with which this computer joins a deployment's private network: "
     f"{DMS} connect shop --file shop.conf.",
 )
-@click.argument("deployment", shell_complete=deployment_names)
+@click.argument("deployment", shell_complete=complete_deployment_names)
 @click.option(
     "--file",
     "-f",
@@ -73,39 +73,39 @@ def connect(
             f"wg-quick refuses the name {file.name!r}: use up to 15 letters, digits or `-`, and then .conf"
         )
     private_key, public_key = generate_wireguard_keys()
-    called = socket.gethostname()[:64] if name is None else name
-    asked = {"PublicKey": public_key, "Name": called, "ForS": for_s}
+    computer_name = socket.gethostname()[:64] if name is None else name
+    request = {"PublicKey": public_key, "Name": computer_name, "ForS": for_s}
     # The id keeps all requests with one deployment, even if another one takes its name meanwhile.
     key = session.deployment(deployment)["id"]
-    with _new_file(file) as opened, _new_client(session, key, asked) as client:
-        client = _with_tunnel(session, key, client, timeout_s)
+    with _create_private_file(file) as opened, _create_client(session, key, request) as client:
+        client = _wait_for_tunnel(session, key, client, timeout_s)
         tunnel = Tunnel.model_validate(client["Tunnel"])
         text = render_wireguard_config(tunnel, private_key=private_key, host=host, dns=not no_dns)
         if opened:
             opened.write(text)
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         if not file:
-            out.line(text.rstrip("\n"))
-        until = f" until {moment(client['ExpiresAt'])} UTC" if client["ExpiresAt"] else ""
+            out.print_line(text.rstrip("\n"))
+        until = f" until {format_timestamp(client['ExpiresAt'])} UTC" if client["ExpiresAt"] else ""
         out.log(f"This computer has the address {tunnel.addresses[0]} in {deployment}{until}.")
         start = f"sudo wg-quick up {file.absolute()}" if file else "save this as NAME.conf for wg-quick"
         out.log(f"To start the tunnel: {start}, or import the file into a WireGuard app.")
         out.log(f"To end it: {DMS} disconnect {deployment} {client['ID']}")
 
-    session.show(client | ({"File": str(file)} if file else {"Configuration": text}), people)
+    session.show(client | ({"File": str(file)} if file else {"Configuration": text}), render)
 
 
 @contextmanager
-def _new_file(path: Path | None) -> Iterator[TextIO | None]:
+def _create_private_file(path: Path | None) -> Iterator[TextIO | None]:
     """Create the file before anything changes at the site, and delete it if the block fails."""
     if path is None:
         yield None
         return
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except OSError as fault:
-        text = f"{path} cannot be created: {fault.strerror}"
+    except OSError as error:
+        text = f"{path} cannot be created: {error.strerror}"
         raise Refusal("file_not_written", text, hint="name a new file in a folder of yours") from None
     try:
         with os.fdopen(descriptor, "w") as file:
@@ -116,11 +116,11 @@ def _new_file(path: Path | None) -> Iterator[TextIO | None]:
 
 
 @contextmanager
-def _new_client(
-    session: Session, deployment: str, asked: Mapping[str, object]
+def _create_client(
+    session: Session, deployment: str, request: Mapping[str, object]
 ) -> Iterator[answers.ClientEntry]:
     """Create a client, and end it if the block fails: nobody would have its private key."""
-    client = session.call("/dms/node/deployment/open/client/new", {"ID": deployment, **asked})
+    client = session.call("/dms/node/deployment/open/client/new", {"ID": deployment, **request})
     try:
         yield client
     except BaseException:
@@ -129,7 +129,7 @@ def _new_client(
         raise
 
 
-def _with_tunnel(
+def _wait_for_tunnel(
     session: Session, deployment: str, client: answers.ClientEntry, timeout_s: float
 ) -> answers.ClientEntry:
     """Return the client as soon as it has a router to dial."""
@@ -140,19 +140,21 @@ def _with_tunnel(
         if time.monotonic() >= until:
             raise Refusal("timed_out", f"the router has not started within {timeout_s:g} s", hint=hint)
         time.sleep(POLL_S)
-        listed = session.call("/dms/node/deployment/open/client/list", {"ID": deployment})["Clients"]
-        found = [one for one in listed if one["ID"] == client["ID"]]
-        if not found:
+        clients = session.call("/dms/node/deployment/open/client/list", {"ID": deployment})["Clients"]
+        matches = [candidate for candidate in clients if candidate["ID"] == client["ID"]]
+        if not matches:
             raise Refusal("no_such_client", "this computer was disconnected meanwhile", hint=hint)
-        client = found[0]
+        client = matches[0]
     return client
 
 
-@verb("disconnect", help="Take a computer out of a deployment's private network, by its id or its name.")
-@click.argument("deployment", shell_complete=deployment_names)
+@cli_command(
+    "disconnect", help="Take a computer out of a deployment's private network, by its id or its name."
+)
+@click.argument("deployment", shell_complete=complete_deployment_names)
 @click.argument("computer", required=False)
 def disconnect(session: Session, deployment: str, computer: str | None) -> None:
     """Without a name, mean this computer."""
     computer = computer or socket.gethostname()[:64]
-    answer = session.call("/dms/node/deployment/open/client/end", {"ID": deployment, "Client": computer})
-    session.show(answer, f"{computer} is disconnected")
+    response = session.call("/dms/node/deployment/open/client/end", {"ID": deployment, "Client": computer})
+    session.show(response, f"{computer} is disconnected")

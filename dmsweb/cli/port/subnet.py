@@ -6,16 +6,16 @@ import click
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.completion import deployment_names
-from dmsweb.cli.common.output import Output, moment, table
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.completion import complete_deployment_names
+from dmsweb.cli.common.output import Output, build_table, format_timestamp
+from dmsweb.cli.common.session import Session, cli_command
 
 
-@verb(
+@cli_command(
     "subnet",
     help="Show a deployment's private network: its names, its machines, the ways between them, and your computers.",
 )
-@click.argument("deployment", shell_complete=deployment_names)
+@click.argument("deployment", shell_complete=complete_deployment_names)
 def subnet(session: Session, deployment: str) -> None:
     """Print only the tables that have rows."""
     network = session.call("/dms/node/deployment/info/network", {"ID": deployment})
@@ -26,42 +26,63 @@ def subnet(session: Session, deployment: str) -> None:
             raise
         clients = {"Clients": []}
     tables = (
-        table(["network", "subnet"], [[one["Network"], one["Subnet"]] for one in network["Networks"]]),
-        table(
-            ["name", "network", "address", "on"],
-            [[one["Name"], one["Network"], one["Address"], one["Machine"]] for one in network["Names"]],
+        build_table(
+            ["network", "subnet"],
+            [[segment["Network"], segment["Subnet"]] for segment in network["Networks"]],
         ),
-        table(["machine", "router", "dialled at", ""], [_machine(one) for one in network["Machines"]]),
-        table(["between", "and", "way", "round trip"], [_link(one) for one in network["Links"]]),
-        table(
-            ["computer", "name", "of", "address", "", "until"], [_client(one) for one in clients["Clients"]]
+        build_table(
+            ["name", "network", "address", "on"],
+            [[host["Name"], host["Network"], host["Address"], host["Machine"]] for host in network["Names"]],
+        ),
+        build_table(
+            ["machine", "router", "dialled at", ""],
+            [_build_machine_row(machine) for machine in network["Machines"]],
+        ),
+        build_table(
+            ["between", "and", "way", "round trip"], [_build_link_row(link) for link in network["Links"]]
+        ),
+        build_table(
+            ["computer", "name", "of", "address", "", "until"],
+            [_build_client_row(client) for client in clients["Clients"]],
         ),
     )
 
-    def people(out: Output) -> None:
-        shown = [one for one in tables if one.rows]
-        for one in shown:
-            if one is not shown[0]:
-                out.line()
-            out.table(one)
-        if not shown:
-            out.line(f"nothing of {deployment} has an address now")
+    def render(out: Output) -> None:
+        sections = [section for section in tables if section.rows]
+        for section in sections:
+            if section is not sections[0]:
+                out.print_line()
+            out.print_table(section)
+        if not sections:
+            out.print_line(f"nothing of {deployment} has an address now")
 
-    session.show({**network, **clients}, people)
-
-
-def _machine(one: answers.NetworkMachine) -> list[str]:
-    note = one["Problem"] or ("the machine itself has joined" if one["Joined"] else "")
-    return [one["Name"], ", ".join(one["Routers"]), one["Endpoint"], note]
+    session.show({**network, **clients}, render)
 
 
-def _link(one: answers.NetworkLink) -> list[str]:
-    way = one["Way"] + (f" by {one['Relay']}" if one["Relay"] else "")
-    way += f" since {moment(one['Since'])} UTC" if one["Since"] else ""
-    return [one["Left"], one["Right"], way, f"{one['RoundTripMs']:.1f} ms" if "RoundTripMs" in one else ""]
+def _build_machine_row(machine: answers.NetworkMachine) -> list[str]:
+    note = machine["Problem"] or ("the machine itself has joined" if machine["Joined"] else "")
+    return [machine["Name"], ", ".join(machine["Routers"]), machine["Endpoint"], note]
 
 
-def _client(one: answers.ClientEntry) -> list[str]:
-    addresses = ", ".join(one["Tunnel"]["Addresses"]) if "Tunnel" in one else ""
-    state = one["Problem"] or ("connected" if one["Connected"] else "not connected")
-    return [one["ID"], one["Name"], one["CreatedBy"], addresses, state, moment(one["ExpiresAt"])]
+def _build_link_row(link: answers.NetworkLink) -> list[str]:
+    route = link["Way"] + (f" by {link['Relay']}" if link["Relay"] else "")
+    route += f" since {format_timestamp(link['Since'])} UTC" if link["Since"] else ""
+    return [
+        link["Left"],
+        link["Right"],
+        route,
+        f"{link['RoundTripMs']:.1f} ms" if "RoundTripMs" in link else "",
+    ]
+
+
+def _build_client_row(client: answers.ClientEntry) -> list[str]:
+    addresses = ", ".join(client["Tunnel"]["Addresses"]) if "Tunnel" in client else ""
+    state = client["Problem"] or ("connected" if client["Connected"] else "not connected")
+    return [
+        client["ID"],
+        client["Name"],
+        client["CreatedBy"],
+        addresses,
+        state,
+        format_timestamp(client["ExpiresAt"]),
+    ]

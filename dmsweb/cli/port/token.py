@@ -7,22 +7,22 @@ import click
 from capabilities.rules.product import DMS
 from deployments.access.open.rules import TOKEN_KEY_LENGTH
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.completion import deployment_names
+from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
+from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.common.output import Output, moment
-from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.common.simple import Cells, lists
-from dmsweb.cli.port.open import port_meant
+from dmsweb.cli.common.output import Output, format_timestamp
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.cli.port.open import resolve_allocation_and_port
 
-service_token = verbs(
+service_token = create_command_group(
     "service-token", help="Create, list or revoke tokens with which programs reach a service."
 )
 
 
-@verb(
+@cli_command(
     "new", help=f"Print a new token for one port: {DMS} service-token new llm --for 30d.", group=service_token
 )
-@click.argument("deployment", shell_complete=deployment_names)
+@click.argument("deployment", shell_complete=complete_deployment_names)
 @click.argument("words", metavar="[ALLOCATION] [PORT]", nargs=-1)
 @click.option("--name", default="", help="A note that says who uses the token.")
 @click.option(
@@ -30,39 +30,41 @@ service_token = verbs(
 )
 def new(session: Session, deployment: str, words: tuple[str, ...], name: str, for_s: float | None) -> None:
     """Print only the token to stdout, so that a script can take it."""
-    named, port = port_meant(session, deployment, words)
-    payload = {"EnsembleID": deployment, "AllocationName": named, "Port": port, "Name": name}
-    answer = session.call("/dms/node/deployment/open/token/new", payload | ({"ForS": for_s} if for_s else {}))
+    allocation_name, port = resolve_allocation_and_port(session, deployment, words)
+    payload = {"EnsembleID": deployment, "AllocationName": allocation_name, "Port": port, "Name": name}
+    response = session.call(
+        "/dms/node/deployment/open/token/new", payload | ({"ForS": for_s} if for_s else {})
+    )
 
-    def people(out: Output) -> None:
-        out.line(answer["Token"])
-        until = moment(answer["ExpiresAt"])
-        out.log(f"It opens port {port} of {answer['Service']} until {until} UTC, and is not shown again:")
-        out.log(f"  curl -H '{answer['Header']}: TOKEN' {session.client.url.rstrip('/')}/")
+    def render(out: Output) -> None:
+        out.print_line(response["Token"])
+        until = format_timestamp(response["ExpiresAt"])
+        out.log(f"It opens port {port} of {response['Service']} until {until} UTC, and is not shown again:")
+        out.log(f"  curl -H '{response['Header']}: TOKEN' {session.client.url.rstrip('/')}/")
         out.log("It also works as an API key, in Authorization: Bearer.")
 
-    session.show(answer, people)
+    session.show(response, render)
 
 
-@verb("list", help="List the tokens of a deployment.", group=service_token)
-@click.argument("deployment", shell_complete=deployment_names)
-@lists("/dms/node/deployment/open/token/list", "Tokens", EnsembleID="deployment")
-def list_(one: answers.ServiceTokenEntry) -> Cells:
+@cli_command("list", help="List the tokens of a deployment.", group=service_token)
+@click.argument("deployment", shell_complete=complete_deployment_names)
+@call_and_print_table("/dms/node/deployment/open/token/list", "Tokens", EnsembleID="deployment")
+def list_(token: answers.ServiceTokenEntry) -> Cells:
     return {
-        "key": one["Key"],
-        "name": one["Name"],
-        "service": one["Service"],
-        "port": str(one["Port"]),
-        "by": one["CreatedBy"],
-        "until": moment(one["ExpiresAt"]),
+        "key": token["Key"],
+        "name": token["Name"],
+        "service": token["Service"],
+        "port": str(token["Port"]),
+        "by": token["CreatedBy"],
+        "until": format_timestamp(token["ExpiresAt"]),
     }
 
 
-@verb("revoke", help="Revoke a token and close its connections.", group=service_token)
-@click.argument("deployment", shell_complete=deployment_names)
+@cli_command("revoke", help="Revoke a token and close its connections.", group=service_token)
+@click.argument("deployment", shell_complete=complete_deployment_names)
 @click.argument("key")
 def revoke(session: Session, deployment: str, key: str) -> None:
     """Send only the beginning of a whole token, because the audit log keeps the request."""
     key = key[:TOKEN_KEY_LENGTH]
-    answer = session.call("/dms/node/deployment/open/token/revoke", {"EnsembleID": deployment, "Key": key})
-    session.show(answer, f"{key} is revoked")
+    response = session.call("/dms/node/deployment/open/token/revoke", {"EnsembleID": deployment, "Key": key})
+    session.show(response, f"{key} is revoked")

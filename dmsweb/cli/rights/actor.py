@@ -17,26 +17,26 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.lacking import if_answered
-from dmsweb.cli.common.output import EXIT_FAILED, Output, table
-from dmsweb.cli.common.reading import read_text
-from dmsweb.cli.common.session import HELP_OPTIONS, Session, verb, verbs
+from dmsweb.cli.common.optional_requests import warn_on_refusal
+from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
+from dmsweb.cli.common.session import HELP_OPTIONS, Session, cli_command, create_command_group
+from dmsweb.cli.common.text_files import read_text
 
-_LONGEST_S = NUMBERS.envelope_max_ahead_s + 10.0
+_REPLY_TIMEOUT_S = NUMBERS.envelope_max_ahead_s + 10.0
 
 DEST = click.option("--dest", "-d", default="", help="Another site: its DID, peer id, address or name.")
 
-actor = verbs("actor", help="Invoke behaviors and send messages.")
+actor = create_command_group("actor", help="Invoke behaviors and send messages.")
 
 
-@verb("behaviors", help="List every behavior; --json adds the schemas of its messages.")
+@cli_command("behaviors", help="List every behavior; --json adds the schemas of its messages.")
 def behaviors(session: Session) -> None:
     catalogue = session.get("/behaviors/")
     rows = [[entry["path"], entry["doc"]] for entry in catalogue["behaviors"]]
-    session.show(catalogue, lambda out: out.table(table(["behavior", "what it does"], rows)))
+    session.show(catalogue, lambda out: out.print_table(build_table(["behavior", "what it does"], rows)))
 
 
-@verb(
+@cli_command(
     "cmd",
     help="Invoke a behavior: PATH [JSON] or PATH --Member VALUE ...; with --dest SITE at another site.",
     group=actor,
@@ -49,24 +49,24 @@ def behaviors(session: Session) -> None:
 def cmd(session: Session, path: str, arguments: tuple[str, ...], dest: str) -> None:
     """Invoke the behavior PATH here or at another site, with the request that the arguments describe."""
     if path in HELP_OPTIONS:
-        session.output.line(click.get_current_context().get_help())
-        session.output.line("\nPATH --help describes the members of the request.")
+        session.output.print_line(click.get_current_context().get_help())
+        session.output.print_line("\nPATH --help describes the members of the request.")
         return
     if set(HELP_OPTIONS) & set(arguments[:1]) or "--help" in arguments:
-        _describe(session.output, _entry(session, path))
+        _print_behavior_help(session.output, _fetch_catalogue_entry(session, path))
         return
     payload: dict[str, object] = {}
     if arguments:
-        payload = request_of(_schema(session, path, remote=bool(dest)), arguments)
+        payload = parse_behavior_request(_fetch_request_schema(session, path, remote=bool(dest)), arguments)
     if dest:
         request = {"Dest": dest, "Behavior": path, "Payload": payload}
-        answer = session.call("/dms/node/peers/invoke", request)["Payload"]
+        response = session.call("/dms/node/peers/invoke", request)["Payload"]
     else:
-        answer = session.call(path, payload)
-    session.show(answer, lambda out: out.json(answer))
+        response = session.call(path, payload)
+    session.show(response, lambda out: out.print_json(response))
 
 
-@verb("msg", help="Build and sign an envelope with a key of the keystore, and print it.", group=actor)
+@cli_command("msg", help="Build and sign an envelope with a key of the keystore, and print it.", group=actor)
 @click.argument("behavior")
 @click.argument("payload", default="{}")
 @click.option(
@@ -110,22 +110,22 @@ def msg(
     tokens: str,
 ) -> None:
     """Print a signed envelope for `send`, `invoke` or `broadcast`."""
-    from dmsweb.cli.common.signing import held_tokens, signed_envelope
+    from dmsweb.cli.common.signing import build_signed_envelope, read_token_file
 
     if topic and (dest or invoke_):
         raise click.UsageError("--broadcast excludes --dest and --invoke")
-    document = signed_envelope(
+    document = build_signed_envelope(
         session,
         behavior,
-        _object(payload, "the payload"),
+        _parse_json_object(payload, "the payload"),
         name=name,
         dest=dest,
         topic=topic,
         reply=invoke_,
         expiry_s=expiry_s,
-        held=held_tokens(tokens) if tokens else (),
+        held=read_token_file(tokens) if tokens else (),
     )
-    session.output.json(document)
+    session.output.print_json(document)
 
 
 MESSAGE = click.option(
@@ -133,28 +133,32 @@ MESSAGE = click.option(
 )
 
 
-def _post(session: Session, verb_: str, file: str, dest: str) -> tuple[Any, dict[str, Any]]:
+def _post_envelope(session: Session, method: str, file: str, dest: str) -> tuple[Any, dict[str, Any]]:
     """Post the envelope in `file` to the site; return the answer and the envelope.
 
     The site forwards an envelope for another site to `dest`, or without `dest` to the known address of its receiver.
     """
     text = read_text(file, hint="give a file that contains an envelope")
     # The text is sent unchanged: serialising the document again could invalidate its signature.
-    asked = _object(text, "the envelope")
+    sent_envelope = _parse_json_object(text, "the envelope")
     # The site waits for an answer until the message expires, which may take longer than other calls.
     if not dest:
         try:
-            answer = session.client.send_bytes(f"/actor/{verb_}", text.encode(), timeout_s=_LONGEST_S)
+            response = session.client.send_bytes(
+                f"/actor/{method}", text.encode(), timeout_s=_REPLY_TIMEOUT_S
+            )
         except Refusal as refusal:
             if refusal.code != "unknown_receiver":
                 raise
         else:
-            return answer, asked
-    request = {"Dest": dest, "Verb": verb_, "Envelope": text}
-    return session.call("/dms/node/peers/deliver", request, timeout_s=_LONGEST_S).get("Reply"), asked
+            return response, sent_envelope
+    request = {"Dest": dest, "Verb": method, "Envelope": text}
+    return session.call("/dms/node/peers/deliver", request, timeout_s=_REPLY_TIMEOUT_S).get(
+        "Reply"
+    ), sent_envelope
 
 
-@verb(
+@cli_command(
     "send",
     help="Send a signed envelope (a file, or - for standard input); do not wait for a reply.",
     group=actor,
@@ -163,11 +167,11 @@ def _post(session: Session, verb_: str, file: str, dest: str) -> tuple[Any, dict
 @DEST
 def send(session: Session, envelope: str, dest: str) -> None:
     """Post the envelope. The answer says only that it was delivered."""
-    answer, _ = _post(session, "send", envelope, dest)
-    session.show(answer, lambda out: out.json(answer))
+    response, _ = _post_envelope(session, "send", envelope, dest)
+    session.show(response, lambda out: out.print_json(response))
 
 
-@verb(
+@cli_command(
     "invoke",
     help="Send a signed envelope and print the reply; exit code 1 if the reply is a refusal.",
     group=actor,
@@ -177,51 +181,53 @@ def send(session: Session, envelope: str, dest: str) -> None:
 @DEST
 def invoke(session: Session, envelope: str, message: bool, dest: str) -> None:
     """Post the envelope, wait for the reply and verify who signed it."""
-    from dmsweb.cli.common.signing import said
+    from dmsweb.cli.common.signing import verify_and_unwrap_reply
 
-    reply, asked = _post(session, "invoke", envelope, dest)
-    answer = said(reply, asked)
-    session.output.json(answer if message else reply)
-    if _refused(answer):
-        session.output.problem(answer)
+    reply, sent_envelope = _post_envelope(session, "invoke", envelope, dest)
+    response = verify_and_unwrap_reply(reply, sent_envelope)
+    session.output.print_json(response if message else reply)
+    if _is_problem_document(response):
+        session.output.print_problem(response)
         session.exit(EXIT_FAILED)
 
 
-@verb("broadcast", help="Send a broadcast envelope and print the replies.", group=actor)
+@cli_command("broadcast", help="Send a broadcast envelope and print the replies.", group=actor)
 @click.argument("envelope")
 @MESSAGE
 @DEST
 def broadcast(session: Session, envelope: str, message: bool, dest: str) -> None:
     """Post the envelope, collect the replies and verify who signed them."""
-    from dmsweb.cli.common.signing import said
+    from dmsweb.cli.common.signing import verify_and_unwrap_reply
 
-    replies, asked = _post(session, "broadcast", envelope, dest)
-    answers = [said(reply, asked) for reply in replies]
-    session.output.json(answers if message else replies)
-    for answer in filter(_refused, answers):
-        session.output.problem(answer)
-
-
-def _refused(answer: Any) -> bool:
-    return isinstance(answer, dict) and str(answer.get("type", "")).startswith("urn:dms:problem:")
+    replies, sent_envelope = _post_envelope(session, "broadcast", envelope, dest)
+    answers = [verify_and_unwrap_reply(reply, sent_envelope) for reply in replies]
+    session.output.print_json(answers if message else replies)
+    for response in filter(_is_problem_document, answers):
+        session.output.print_problem(response)
 
 
-def request_of(schema: Mapping[str, Any], arguments: Sequence[str]) -> dict[str, Any]:
+def _is_problem_document(response: Any) -> bool:
+    return isinstance(response, dict) and str(response.get("type", "")).startswith("urn:dms:problem:")
+
+
+def parse_behavior_request(schema: Mapping[str, Any], arguments: Sequence[str]) -> dict[str, Any]:
     """Return the request that the arguments describe: one JSON object, or an option for each member."""
     if len(arguments) == 1 and not arguments[0].startswith("-"):
-        return _object(arguments[0], "the request")
-    members = {_folded(name): name for name in schema.get("properties", {})}
+        return _parse_json_object(arguments[0], "the request")
+    fields = {_normalize_name(name): name for name in schema.get("properties", {})}
     payload: dict[str, object] = {}
-    for option, value in _options(arguments):
-        name = members.get(_folded(option))
+    for option, value in _iter_options(arguments):
+        name = fields.get(_normalize_name(option))
         if name is None:
-            known = ", ".join(f"--{member}" for member in members.values()) or "none, the request is empty"
-            raise click.UsageError(f"the request has no member {option!r}; known members: {known}")
-        payload[name] = _value(schema, schema["properties"][name], value, name)
+            valid_options = (
+                ", ".join(f"--{field}" for field in fields.values()) or "none, the request is empty"
+            )
+            raise click.UsageError(f"the request has no member {option!r}; known members: {valid_options}")
+        payload[name] = _parse_field_value(schema, schema["properties"][name], value, name)
     return payload
 
 
-def _options(arguments: Sequence[str]) -> Iterator[tuple[str, str | None]]:
+def _iter_options(arguments: Sequence[str]) -> Iterator[tuple[str, str | None]]:
     """Yield the name and value of each option: `--name value`, `--name=value`, or `--flag` with the value None."""
     pending: str | None = None  # an option whose value may follow
     for argument in arguments:
@@ -243,8 +249,10 @@ def _options(arguments: Sequence[str]) -> Iterator[tuple[str, str | None]]:
         yield pending, None
 
 
-def _value(schema: Mapping[str, Any], member: Mapping[str, Any], text: str | None, name: str) -> Any:
-    kinds = set(_kinds(schema, member))
+def _parse_field_value(
+    schema: Mapping[str, Any], field: Mapping[str, Any], text: str | None, name: str
+) -> Any:
+    kinds = set(_iter_json_types(schema, field))
     if text is None:
         if "boolean" in kinds:
             return True
@@ -263,66 +271,68 @@ def _value(schema: Mapping[str, Any], member: Mapping[str, Any], text: str | Non
     return value
 
 
-def _kinds(schema: Mapping[str, Any], member: Mapping[str, Any]) -> Iterator[str]:
-    if "$ref" in member:
-        yield from _kinds(schema, schema.get("$defs", {}).get(str(member["$ref"]).rpartition("/")[2], {}))
-    for branch in (*member.get("anyOf", ()), *member.get("allOf", ()), *member.get("oneOf", ())):
-        yield from _kinds(schema, branch)
-    kind = member.get("type")
+def _iter_json_types(schema: Mapping[str, Any], field: Mapping[str, Any]) -> Iterator[str]:
+    if "$ref" in field:
+        yield from _iter_json_types(
+            schema, schema.get("$defs", {}).get(str(field["$ref"]).rpartition("/")[2], {})
+        )
+    for branch in (*field.get("anyOf", ()), *field.get("allOf", ()), *field.get("oneOf", ())):
+        yield from _iter_json_types(schema, branch)
+    kind = field.get("type")
     if isinstance(kind, str):
         yield kind
-    if "enum" in member or "const" in member:
+    if "enum" in field or "const" in field:
         yield "string"
 
 
-def _folded(name: str) -> str:
+def _normalize_name(name: str) -> str:
     return name.replace("_", "").replace("-", "").lower()
 
 
-def _schema(session: Session, path: str, *, remote: bool) -> dict[str, Any]:
+def _fetch_request_schema(session: Session, path: str, *, remote: bool) -> dict[str, Any]:
     """Return the schema of a request. For a remote behavior that this site does not know, return an empty one."""
     if not remote:
-        return dict(_entry(session, path)["request"])
-    with if_answered(session.output, f"the members of {path} are not known"):
-        return dict(_entry(session, path)["request"])
+        return dict(_fetch_catalogue_entry(session, path)["request"])
+    with warn_on_refusal(session.output, f"the members of {path} are not known"):
+        return dict(_fetch_catalogue_entry(session, path)["request"])
     return {}
 
 
-def _entry(session: Session, path: str) -> answers.CatalogueEntry:
-    found = session.get("/behaviors/")["behaviors"]
-    for entry in found:
+def _fetch_catalogue_entry(session: Session, path: str) -> answers.CatalogueEntry:
+    catalogue = session.get("/behaviors/")["behaviors"]
+    for entry in catalogue:
         if entry["path"] == path:
             return entry
     from difflib import get_close_matches
 
-    close = get_close_matches(path, [entry["path"] for entry in found], n=1)
+    close = get_close_matches(path, [entry["path"] for entry in catalogue], n=1)
     hint = f"did you mean {close[0]}?" if close else f"{DMS} behaviors lists them"
     raise Refusal("no_behavior", f"no behavior {path}", status=404, hint=hint)
 
 
-def _describe(out: Output, entry: answers.CatalogueEntry) -> None:
-    out.line(f"{entry['path']}\n{entry['doc']}\n")
-    rows = list(_members(entry["request"], entry["request"], "--"))
-    out.table(table(["member", "type", "", "what"], rows), "the request has no members")
+def _print_behavior_help(out: Output, entry: answers.CatalogueEntry) -> None:
+    out.print_line(f"{entry['path']}\n{entry['doc']}\n")
+    rows = list(_iter_field_rows(entry["request"], entry["request"], "--"))
+    out.print_table(build_table(["member", "type", "", "what"], rows), "the request has no members")
 
 
-def _members(schema: Mapping[str, Any], shape: Mapping[str, Any], before: str) -> Iterator[list[str]]:
+def _iter_field_rows(schema: Mapping[str, Any], shape: Mapping[str, Any], prefix: str) -> Iterator[list[str]]:
     """Yield a line for each member of `shape`, and after an object one for each member inside it."""
     required = set(shape.get("required", ()))
-    for name, member in shape.get("properties", {}).items():
-        kinds = " or ".join(sorted(set(_kinds(schema, member))))
+    for name, field in shape.get("properties", {}).items():
+        kinds = " or ".join(sorted(set(_iter_json_types(schema, field))))
         needed = "required" if name in required else ""
-        yield [f"{before}{name}", kinds, needed, str(member.get("description", ""))]
-        inner = schema.get("$defs", {}).get(str(member.get("$ref", "")).rpartition("/")[2])
+        yield [f"{prefix}{name}", kinds, needed, str(field.get("description", ""))]
+        inner = schema.get("$defs", {}).get(str(field.get("$ref", "")).rpartition("/")[2])
         if inner is not None:
-            yield from _members(schema, inner, f"{'  ' if before == '--' else before}{name}.")
+            yield from _iter_field_rows(schema, inner, f"{'  ' if prefix == '--' else prefix}{name}.")
 
 
-def _object(text: str, what: str) -> dict[str, Any]:
+def _parse_json_object(text: str, what: str) -> dict[str, Any]:
     try:
         document = json.loads(text)
-    except ValueError as fault:
-        raise click.UsageError(f"{what} is not JSON: {fault}") from None
+    except ValueError as error:
+        raise click.UsageError(f"{what} is not JSON: {error}") from None
     if not isinstance(document, dict):
         raise click.UsageError(f"{what} must be a JSON object")
     return document

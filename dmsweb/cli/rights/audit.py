@@ -9,17 +9,17 @@ from typing import Any
 
 import click
 
-from dmsweb.cli.accounts.user import accounts
-from dmsweb.cli.common.output import EXIT_FAILED, Output, moment, table
-from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.accounts.user import set_up_account_services
+from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table, format_timestamp
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
 
 # The members of an entry from which its sentence is made.
-SAYING = ("actor", "path", "outcome", "request", "changes")
+SENTENCE_FIELDS = ("actor", "path", "outcome", "request", "changes")
 
-audit = verbs("audit", help="Show who did what, and check that the log is unaltered.")
+audit = create_command_group("audit", help="Show who did what, and check that the log is unaltered.")
 
 
-def _filtered(command: Any) -> Any:
+def _filter_options(command: Any) -> Any:
     for option in (
         click.option(
             "--until",
@@ -49,8 +49,8 @@ def _filtered(command: Any) -> Any:
     return command
 
 
-@verb("list", help="List the newest entries of the log.", group=audit)
-@_filtered
+@cli_command("list", help="List the newest entries of the log.", group=audit)
+@_filter_options
 @click.option("--wide", is_flag=True, help="Also show the behavior, and why a call was refused or failed.")
 @click.option(
     "--limit",
@@ -61,77 +61,77 @@ def _filtered(command: Any) -> Any:
 )
 def listing(session: Session, limit: int, wide: bool, **filters: Any) -> None:
     """Read the log from the site's database. This verb needs no running site."""
-    accounts(session)
+    set_up_account_services(session)
     from capabilities.audit.selectors import iter_audit_entries
 
     items = list(iter_audit_entries(**filters, newest_first=True, limit=limit))
 
-    def people(out: Output) -> None:
+    def render(out: Output) -> None:
         more = ["behavior", "reason"] if wide else []
         lines = [
-            [moment(item["at"]), said, item["outcome"], item["source"]]
+            [format_timestamp(item["at"]), sentence, item["outcome"], item["source"]]
             + ([item["path"], item["reason"]] if wide else [])
-            for item, said in zip(items, _sentences(items), strict=True)
+            for item, sentence in zip(items, _describe_entries(items), strict=True)
         ]
-        out.table(table(["at (UTC)", "what", "", "by", *more], lines))
+        out.print_table(build_table(["at (UTC)", "what", "", "by", *more], lines))
 
-    session.show({"items": items, "total": len(items)}, people)
+    session.show({"items": items, "total": len(items)}, render)
 
 
-def _sentences(items: Sequence[Mapping[str, Any]]) -> list[str]:
+def _describe_entries(items: Sequence[Mapping[str, Any]]) -> list[str]:
     """Return what each entry says, in the words of the page Audit."""
     from capabilities.audit.selectors import load_names_by_did
     from capabilities.models import AuditEntry
-    from dmsweb.pages.audit import told
+    from dmsweb.pages.audit import describe_audit_entries
     from dmsweb.pages.templatetags.dms import short_ids
 
     names = load_names_by_did(item["actor"] for item in items)
-    rows = [AuditEntry(**{name: item[name] for name in SAYING}) for item in items]
+    rows = [AuditEntry(**{name: item[name] for name in SENTENCE_FIELDS}) for item in items]
     return [
-        f"{names.get(row.actor) or row.actor[-12:]} {short_ids(''.join(part.text for part in said))}"
-        for row, said in zip(rows, told(rows, lambda *_, **__: ""), strict=True)
+        f"{names.get(row.actor) or row.actor[-12:]} {short_ids(''.join(part.text for part in parts))}"
+        for row, parts in zip(rows, describe_audit_entries(rows, lambda *_, **__: ""), strict=True)
     ]
 
 
-@verb("export", help="Print every entry, oldest first, as one JSON object per line.", group=audit)
-@_filtered
+@cli_command("export", help="Print every entry, oldest first, as one JSON object per line.", group=audit)
+@_filter_options
 def export(session: Session, **filters: Any) -> None:
     """Print each entry as soon as it is read, because the log may be larger than the memory."""
-    accounts(session)
+    set_up_account_services(session)
     from capabilities.audit.selectors import iter_audit_entries
 
     for item in iter_audit_entries(**filters):
         click.echo(json.dumps(item, sort_keys=True))
 
 
-@verb(
+@cli_command(
     "verify",
     help="Check whether an entry or a seal was altered, removed or inserted; exit code 1 if so.",
     group=audit,
 )
 def verifying(session: Session) -> None:
     """Seal the entries that have no seal yet, then check every seal and every entry."""
-    accounts(session)
+    set_up_account_services(session)
     from capabilities.audit.services import seal_pending_entries, verify_audit_log
 
     seal_pending_entries()
     verdict = verify_audit_log()
     document = asdict(verdict) | {"verified": not verdict.faults}
 
-    def people(out: Output) -> None:
-        for fault in verdict.faults:
-            where = f"seal {fault.seal}" + (f", entry {fault.entry}" if fault.entry else "")
-            out.line(f"{where}: {fault.what}")
-        said = "verified" if not verdict.faults else "NOT verified"
-        out.line(
-            f"{said}: {verdict.entries} entries in {verdict.seals} seals, up to {verdict.sealed_until or 'none'}"
+    def render(out: Output) -> None:
+        for problem in verdict.faults:
+            where = f"seal {problem.seal}" + (f", entry {problem.entry}" if problem.entry else "")
+            out.print_line(f"{where}: {problem.what}")
+        summary = "verified" if not verdict.faults else "NOT verified"
+        out.print_line(
+            f"{summary}: {verdict.entries} entries in {verdict.seals} seals, up to {verdict.sealed_until or 'none'}"
         )
         if verdict.gone:
-            out.line(f"{verdict.gone} older entries have been deleted because of their age")
-        out.line(
+            out.print_line(f"{verdict.gone} older entries have been deleted because of their age")
+        out.print_line(
             f"head {verdict.head or 'none'}: keep a copy in another place to detect a log that was cut short"
         )
 
-    session.show(document, people)
+    session.show(document, render)
     if verdict.faults:
         session.exit(EXIT_FAILED)

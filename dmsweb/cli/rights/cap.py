@@ -15,22 +15,24 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.accounts.user import accounts, note
+from dmsweb.cli.accounts.user import record_cli_audit, set_up_account_services
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.impact import change_confirmed
-from dmsweb.cli.common.output import Output, table
-from dmsweb.cli.common.reading import read_text
-from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.common.ways import told
+from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.remaining_access import print_remaining_access
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.cli.common.text_files import read_text
 
 if TYPE_CHECKING:
     from capabilities.token.rules.tokens import Token
 
 NODE = "dms"
-LARGEST = 4_194_304
+MAX_FILE_BYTES = 4_194_304
 KINDS = ("root", "require", "provide", "revoke")
 
-cap = verbs("cap", help="Grant, revoke and explain capabilities; manage contexts and their anchors.")
+cap = create_command_group(
+    "cap", help="Grant, revoke and explain capabilities; manage contexts and their anchors."
+)
 
 
 def context_option(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -39,7 +41,7 @@ def context_option(command: Callable[..., Any]) -> Callable[..., Any]:
     return click.option("-c", "--context", default=NODE, show_default=True, help=help)(command)
 
 
-def anchor_options(verb_: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+def anchor_options(action: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Add --root, --require, --provide and --revoke to a verb. The user must give exactly one of them."""
 
     def add(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -50,23 +52,23 @@ def anchor_options(verb_: str) -> Callable[[Callable[..., Any]], Callable[..., A
                 if kind == "root"
                 else f"{kind} tokens (JSON, a file, or -)"
             )
-            command = click.option(f"--{kind}", default=None, metavar=name, help=f"{verb_} {what}.")(command)
+            command = click.option(f"--{kind}", default=None, metavar=name, help=f"{action} {what}.")(command)
         return command
 
     return add
 
 
-def chosen(given: dict[str, str | None]) -> tuple[str, str]:
+def require_one_anchor_option(options: dict[str, str | None]) -> tuple[str, str]:
     """Return the kind and value of the one option that was given. Raises UsageError for none or several."""
-    found = [(kind, value) for kind, value in given.items() if value is not None]
-    if len(found) != 1:
+    selected = [(kind, value) for kind, value in options.items() if value is not None]
+    if len(selected) != 1:
         raise click.UsageError("give exactly one of --root, --require, --provide and --revoke")
-    return found[0]
+    return selected[0]
 
 
-def did_of_subject(session: Session, subject: str) -> str:
+def resolve_subject_did(session: Session, subject: str) -> str:
     """Return the DID of `subject`: a DID, the name of an account, or a key on the wallet. Raises Refusal."""
-    people = accounts(session)
+    services = set_up_account_services(session)
     from capabilities.anchor.contexts import resolve_wallet_did
     from capabilities.key.rules.did import InvalidDidError, decode_did_key
 
@@ -74,27 +76,27 @@ def did_of_subject(session: Session, subject: str) -> str:
     if subject.startswith("ledger:"):
         return resolve_wallet_did(subject)
     if not subject.startswith("did:"):
-        return str(people.user_get(subject).identity.did)
+        return str(services.get_user_by_name(subject).identity.did)
     try:
         decode_did_key(subject)
-    except InvalidDidError as fault:
-        raise Refusal("invalid_did", str(fault), hint=f"`{DMS} key did NAME` prints one") from None
+    except InvalidDidError as error:
+        raise Refusal("invalid_did", str(error), hint=f"`{DMS} key did NAME` prints one") from None
     return subject
 
 
-def is_key(text: str) -> bool:
+def is_token_key(text: str) -> bool:
     """Say whether a text is the key of a token, `issuer#subject#nonce`."""
     return text.startswith("did:") and text.count("#") == 2
 
 
-def ways_after(taken: Iterable[tuple[str, Sequence[str]]]) -> list[answers.CapWay]:
+def list_remaining_access(taken: Iterable[tuple[str, Sequence[str]]]) -> list[answers.CapWay]:
     """Return the ways by which each DID still has at this site the paths that were taken from it."""
     from node.cap.ways import list_remaining_access_routes
 
     return [
-        cast("answers.CapWay", way.wire())
+        cast("answers.CapWay", route.wire())
         for did, paths in taken
-        for way in list_remaining_access_routes(did, paths)
+        for route in list_remaining_access_routes(did, paths)
     ]
 
 
@@ -105,10 +107,10 @@ def read_tokens(text: str) -> tuple[Token, ...]:
 
     if not text.lstrip().startswith("{"):
         text = read_text(text, hint="give the JSON text, the name of a file, or - for standard input")
-    return TokenList.from_token_or_list(loads(text.encode(), max_bytes=LARGEST)).tokens
+    return TokenList.from_token_or_list(loads(text.encode(), max_bytes=MAX_FILE_BYTES)).tokens
 
 
-@verb(
+@cli_command(
     "new",
     help="Create a context for a key in the keystore, which is created if missing, or on a hardware wallet.",
     group=cap,
@@ -117,29 +119,29 @@ def read_tokens(text: str) -> tuple[Token, ...]:
 @click.option("--key", "key_name", default="", metavar="KEY", help="Name of its key; default: NAME.")
 def new(session: Session, name: str, key_name: str) -> None:
     """Create a context and print the DID of its key."""
-    accounts(session)
+    set_up_account_services(session)
     from capabilities.anchor.contexts import create_context, validate_new_context_name
     from capabilities.key.rules import keystore
     from capabilities.key.rules.keys import PrivateKey
     from capabilities.key.rules.wallet_accounts import is_ledger_context
-    from dmsweb.cli.rights.key import key_path
+    from dmsweb.cli.rights.key import get_key_path
 
     validate_new_context_name(name, key_name)
     wanted = key_name or name
-    if not is_ledger_context(wanted) and not (path := key_path(session, wanted)).exists():
+    if not is_ledger_context(wanted) and not (path := get_key_path(session, wanted)).exists():
         keystore.write_keystore(
-            path, keystore.seal_key(wanted, PrivateKey.generate(), session.home.passphrase())
+            path, keystore.seal_key(wanted, PrivateKey.generate(), session.home.get_passphrase())
         )
-    made = create_context(name, key_name)
-    note("/dms/cap/new", {"Context": made.name, "DID": made.did})
-    session.show({"name": made.name, "did": made.did}, made.did)
+    created = create_context(name, key_name)
+    record_cli_audit("/dms/cap/new", {"Context": created.name, "DID": created.did})
+    session.show({"name": created.name, "did": created.did}, created.did)
 
 
-@verb("list", help="List the anchors of a context and the tokens that it has granted.", group=cap)
+@cli_command("list", help="List the anchors of a context and the tokens that it has granted.", group=cap)
 @context_option
 def listing(session: Session, context: str) -> None:
     """List the anchors by kind, then the granted tokens, newest first."""
-    accounts(session)
+    set_up_account_services(session)
     from django.utils import timezone
 
     from capabilities.anchor.contexts import list_context_names, load_valid_anchors, resolve_context_name
@@ -169,19 +171,19 @@ def listing(session: Session, context: str) -> None:
     ended = sorted(get_site_context().ended) if context == NODE else []
     document = anchors.document(did) | {"context": context, "contexts": list_context_names(), "ended": ended}
 
-    def people(out: Output) -> None:
-        out.line(f"{context}: {did}")
+    def render(out: Output) -> None:
+        out.print_line(f"{context}: {did}")
         for root in sorted(anchors.roots):
-            out.line(f"root     {root}")
+            out.print_line(f"root     {root}")
         for kind, tokens in (("require", anchors.require), ("provide", anchors.provide)):
             for token in tokens:
                 end = ns_to_datetime(min(link.expires_ns for link in token.iter_chain()))
                 who = f"{token.issuer} -> {token.subject}"
-                out.line(f"{kind}  {who}  {' '.join(token.capabilities)}  until {end:%Y-%m-%d}")
+                out.print_line(f"{kind}  {who}  {' '.join(token.capabilities)}  until {end:%Y-%m-%d}")
         for key in sorted(anchors.revoked):
-            out.line(f"revoke   {key}")
-        for one in ended:
-            out.line(f"ended    {one}")
+            out.print_line(f"revoke   {key}")
+        for ended_did in ended:
+            out.print_line(f"ended    {ended_did}")
         lines = [
             [
                 str(item["id"]),
@@ -193,83 +195,87 @@ def listing(session: Session, context: str) -> None:
             for item in items
         ]
         if items or context == NODE:
-            out.table(table(["id", "who", "may", "", "until"], lines))
+            out.print_table(build_table(["id", "who", "may", "", "until"], lines))
 
-    session.show({"items": items, "total": len(items)} | document, people)
+    session.show({"items": items, "total": len(items)} | document, render)
 
 
-@verb("anchor", help="Add a root or tokens (require, provide, revoke) to a context.", group=cap)
+@cli_command("anchor", help="Add a root or tokens (require, provide, revoke) to a context.", group=cap)
 @context_option
 @anchor_options("Add")
-def anchor(session: Session, context: str, **given: str | None) -> None:
+def anchor(session: Session, context: str, **options: str | None) -> None:
     """Verify the given anchors and add them. If one is invalid, add none."""
-    kind, value = chosen(given)
-    accounts(session)
+    kind, value = require_one_anchor_option(options)
+    set_up_account_services(session)
     from capabilities.anchor.contexts import add_anchors
 
-    entries = _entries(kind, value)
+    entries = _parse_anchors(kind, value)
     change_confirmed(session, "/dms/cap/anchor", lambda: add_anchors(context, **entries))
-    note(f"/dms/cap/{kind}/anchor", {"Context": context, "Keys": _keys(entries)})
-    answer = {"context": context, "anchored": sum(map(len, entries.values()))}
-    session.show(answer, f"{context}: {answer['anchored']} added")
+    record_cli_audit(f"/dms/cap/{kind}/anchor", {"Context": context, "Keys": _list_anchor_keys(entries)})
+    document = {"context": context, "anchored": sum(map(len, entries.values()))}
+    session.show(document, f"{context}: {document['anchored']} added")
 
 
-@verb("remove", help="Remove a root or tokens (require, provide, revoke) from a context.", group=cap)
+@cli_command("remove", help="Remove a root or tokens (require, provide, revoke) from a context.", group=cap)
 @context_option
 @anchor_options("Remove")
-def remove(session: Session, context: str, **given: str | None) -> None:
+def remove(session: Session, context: str, **options: str | None) -> None:
     """Remove the given anchors. Exit with code 1 if the context has none of them."""
-    kind, value = chosen(given)
-    accounts(session)
+    kind, value = require_one_anchor_option(options)
+    set_up_account_services(session)
     from capabilities.anchor.contexts import load_anchor_token, remove_anchors
 
-    named = kind in ("require", "provide") and is_key(value)
+    is_by_key = kind in ("require", "provide") and is_token_key(value)
     entries: dict[str, Any] = (
-        {kind: (load_anchor_token(context, kind, value),)} if named else _entries(kind, value)
+        {kind: (load_anchor_token(context, kind, value),)} if is_by_key else _parse_anchors(kind, value)
     )
-    gone = change_confirmed(session, "/dms/cap/remove", lambda: remove_anchors(context, **entries))
-    if not gone:
+    removed_count = change_confirmed(session, "/dms/cap/remove", lambda: remove_anchors(context, **entries))
+    if not removed_count:
         hint = f"{DMS} cap list -c {context} lists its anchors"
         raise Refusal("not_found", f"{context} holds no such {kind}", status=404, hint=hint)
-    note(f"/dms/cap/{kind}/remove", {"Context": context, "Keys": _keys(entries)})
+    record_cli_audit(f"/dms/cap/{kind}/remove", {"Context": context, "Keys": _list_anchor_keys(entries)})
     taken = [(did, ("/",)) for did in entries.get("roots", ())]
     taken += [(token.subject, token.capabilities) for token in entries.get("require", ())]
-    ways = ways_after(taken) if context == NODE else []
-    answer = {"context": context, "removed": gone, "ways": ways}
-    session.show(answer, lambda out: told(out, f"{context}: {gone} removed", ways))
+    routes = list_remaining_access(taken) if context == NODE else []
+    document = {"context": context, "removed": removed_count, "ways": routes}
+    session.show(
+        document, lambda out: print_remaining_access(out, f"{context}: {removed_count} removed", routes)
+    )
 
 
-@verb("save", help="Save a context as cap/NAME.cap in the site's folder.", group=cap)
+@cli_command("save", help="Save a context as cap/NAME.cap in the site's folder.", group=cap)
 @context_option
 def save(session: Session, context: str) -> None:
     """Write the context in the file format of the original, and print the path."""
-    accounts(session)
+    set_up_account_services(session)
     from capabilities.anchor.contexts import context_save
 
     path = context_save(context)
     session.show({"context": context, "file": str(path)}, str(path))
 
 
-@verb("load", help="Add the anchors in a .cap file to a context.", group=cap)
+@cli_command("load", help="Add the anchors in a .cap file to a context.", group=cap)
 @context_option
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 def load(session: Session, context: str, file: Path) -> None:
     """Verify the anchors of the file and add them. If one is invalid, add none."""
-    accounts(session)
+    set_up_account_services(session)
     from capabilities.anchor.contexts import context_load
 
     with file.open("rb") as stream:
-        held = context_load(context, stream.read(LARGEST + 1))
-    note("/dms/cap/load", {"Context": context})
+        held = context_load(context, stream.read(MAX_FILE_BYTES + 1))
+    record_cli_audit("/dms/cap/load", {"Context": context})
     counts = {"roots": len(held.roots), "require": len(held.require), "provide": len(held.provide)}
-    answer = {"context": context} | counts | {"revoke": len(held.revoked)}
-    session.show(answer, ", ".join(f"{k} {v}" for k, v in answer.items()))
+    document = {"context": context} | counts | {"revoke": len(held.revoked)}
+    session.show(document, ", ".join(f"{k} {v}" for k, v in document.items()))
 
 
-def _entries(kind: str, value: str) -> dict[str, Any]:
+def _parse_anchors(kind: str, value: str) -> dict[str, Any]:
     """Return the given anchors as keyword arguments for `add_anchors` and `remove_anchors`."""
     return {"roots": (value,)} if kind == "root" else {kind: read_tokens(value)}
 
 
-def _keys(entries: dict[str, Any]) -> list[str]:
-    return [one if isinstance(one, str) else one.key for found in entries.values() for one in found]
+def _list_anchor_keys(entries: dict[str, Any]) -> list[str]:
+    return [
+        entry if isinstance(entry, str) else entry.key for anchors in entries.values() for entry in anchors
+    ]

@@ -13,11 +13,19 @@ import click
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.rules.times import NS, parse_time_or_span
-from dmsweb.cli.accounts.user import accounts, note
+from dmsweb.cli.accounts.user import record_cli_audit, set_up_account_services
 from dmsweb.cli.common.impact import change_confirmed
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.common.ways import told, ways_lines
-from dmsweb.cli.rights.cap import NODE, cap, context_option, did_of_subject, is_key, read_tokens, ways_after
+from dmsweb.cli.common.remaining_access import describe_remaining_access, print_remaining_access
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.rights.cap import (
+    NODE,
+    cap,
+    context_option,
+    is_token_key,
+    list_remaining_access,
+    read_tokens,
+    resolve_subject_did,
+)
 
 if TYPE_CHECKING:
     from capabilities.key.rules.keys import Signer
@@ -61,32 +69,32 @@ def token_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-@verb("grant", help="Let a DID or an account invoke PATH and everything below it.", group=cap)
+@cli_command("grant", help="Let a DID or an account invoke PATH and everything below it.", group=cap)
 @token_options
-def grant(session: Session, context: str, **given: Any) -> None:
+def grant(session: Session, context: str, **options: Any) -> None:
     """Issue a token for the paths, signed by the context's own key, and print it as a token list.
 
     The holder of a token that the node granted for use here does not have to attach it to messages.
     """
-    asked = _asked(session, default_days=DEFAULT_DAYS, **given)
+    token_arguments = _build_token_arguments(session, default_days=DEFAULT_DAYS, **options)
     from capabilities import services
     from capabilities.anchor.contexts import load_context, require_peers_not_ended, resolve_context_name
     from capabilities.selectors import get_site_identity
     from capabilities.token.rules.tokens import TokenList
 
-    if context == NODE and not asked["audience"]:
-        require_peers_not_ended([asked["subject"]])
-        lifetime = timedelta(seconds=(asked["expires_ns"] - time.time_ns()) / NS)
-        kept = {name: asked[name] for name in ("subject", "capabilities", "topics", "depth")}
+    if context == NODE and not token_arguments["audience"]:
+        require_peers_not_ended([token_arguments["subject"]])
+        lifetime = timedelta(seconds=(token_arguments["expires_ns"] - time.time_ns()) / NS)
+        kept = {name: token_arguments[name] for name in ("subject", "capabilities", "topics", "depth")}
         token = services.grant_capabilities(get_site_identity(), lifetime=lifetime, **kept)
     else:
-        token = load_context(context).grant(_signer(session, context), **asked)
+        token = load_context(context).grant(_load_signer(session, context), **token_arguments)
         services.store_issued_token(token, resolve_context_name(context))
-    _noted("grant", context, asked)
-    session.output.json(TokenList((token,)).document())
+    _record_token_audit("grant", context, token_arguments)
+    session.output.print_json(TokenList((token,)).document())
 
 
-@verb(
+@cli_command(
     "delegate",
     help="Pass capabilities that the context received on to a DID, with tokens that rest on its provide anchors.",
     group=cap,
@@ -99,18 +107,22 @@ def grant(session: Session, context: str, **given: Any) -> None:
     show_default=True,
     help="Whether to issue a token without a chain: also, or only.",
 )
-def delegate(session: Session, context: str, self_sign: Any, **given: Any) -> None:
+def delegate(session: Session, context: str, self_sign: Any, **options: Any) -> None:
     """Print the delegations as a token list. Without --days or --expiry, each ends with the token that it rests on."""
-    asked = _asked(session, default_days=0.0 if self_sign == "no" else DEFAULT_DAYS, **given)
+    token_arguments = _build_token_arguments(
+        session, default_days=0.0 if self_sign == "no" else DEFAULT_DAYS, **options
+    )
     from capabilities.token.delegation import delegate_received_tokens
     from capabilities.token.rules.tokens import TokenList
 
-    minted = delegate_received_tokens(context, _signer(session, context), self_sign=self_sign, **asked)
-    _noted("delegate", context, asked)
-    session.output.json(TokenList(minted).document())
+    minted = delegate_received_tokens(
+        context, _load_signer(session, context), self_sign=self_sign, **token_arguments
+    )
+    _record_token_audit("delegate", context, token_arguments)
+    session.output.print_json(TokenList(minted).document())
 
 
-@verb(
+@cli_command(
     "revoke",
     help="Revoke a granted token at once and for good, by its number in `cap list`, its key, or the token itself.",
     group=cap,
@@ -119,89 +131,91 @@ def delegate(session: Session, context: str, self_sign: Any, **given: Any) -> No
 @click.argument("tokens", metavar="ID|KEY|TOKEN")
 def revoke(session: Session, context: str, tokens: str) -> None:
     """Revoke tokens that the context's key has issued. For a token given as JSON, print its revocation."""
-    accounts(session)
+    set_up_account_services(session)
     from capabilities import services
     from capabilities.anchor.contexts import add_anchors, load_context, load_valid_anchors
     from capabilities.models import Token
     from capabilities.selectors import select_token_by_key
     from capabilities.token.rules.tokens import TokenList
 
-    named = is_key(tokens)
-    row = select_token_by_key(tokens).first() if named else None
+    is_by_key = is_token_key(tokens)
+    row = select_token_by_key(tokens).first() if is_by_key else None
     if tokens.isdigit():
         row = Token.objects.filter(pk=int(tokens)).first()
         if row is None:
             raise not_found("token", tokens)
     if row is not None:
-        signer = _signer(session, row.context) if row.context else None
+        signer = _load_signer(session, row.context) if row.context else None
         # Asking first needs a transaction, which must not wait for a hardware wallet.
         change_confirmed(
             session, "/dms/cap/revoke", partial(services.revoke_issued_token, row, signer), ask=signer is None
         )
-        note("/dms/cap/revoke", {"ID": row.pk})
-        number, ways = row.pk, ways_after([(row.subject, row.capabilities)])
-        answer = {"id": number, "revoked": True, "ways": ways}
-        session.show(answer, lambda out: told(out, f"revoked {number}", ways))
+        record_cli_audit("/dms/cap/revoke", {"ID": row.pk})
+        number, routes = row.pk, list_remaining_access([(row.subject, row.capabilities)])
+        document = {"id": number, "revoked": True, "ways": routes}
+        session.show(document, lambda out: print_remaining_access(out, f"revoked {number}", routes))
         return
-    found = load_context(context)
-    key = _signer(session, context)
-    if named:
+    capability_context = load_context(context)
+    key = _load_signer(session, context)
+    if is_by_key:
         _, held = load_valid_anchors(context)
-        listed = [one for one in (*held.require, *held.provide) if one.key == tokens]
-        if not listed:
+        selected = [token for token in (*held.require, *held.provide) if token.key == tokens]
+        if not selected:
             raise not_found("token", tokens)
     else:
-        listed = list(read_tokens(tokens))
-    revocations = tuple(found.revoke(key, one) for one in listed)
+        selected = list(read_tokens(tokens))
+    revocations = tuple(capability_context.revoke(key, token) for token in selected)
     change_confirmed(session, "/dms/cap/revoke", lambda: add_anchors(context, revoke=revocations))
-    note("/dms/cap/revoke", {"Context": context, "Keys": [one.key for one in revocations]})
-    session.output.json(TokenList(revocations).document())
-    for line in ways_lines(ways_after((one.subject, one.capabilities) for one in listed)):
+    record_cli_audit("/dms/cap/revoke", {"Context": context, "Keys": [token.key for token in revocations]})
+    session.output.print_json(TokenList(revocations).document())
+    for line in describe_remaining_access(
+        list_remaining_access((token.subject, token.capabilities) for token in selected)
+    ):
         session.output.log(line)
 
 
-@verb("waive", help="Give up a token that the context received, at once and for good.", group=cap)
+@cli_command("waive", help="Give up a token that the context received, at once and for good.", group=cap)
 @context_option
 @click.argument("tokens", metavar="KEY|TOKEN")
 def waive(session: Session, context: str, tokens: str) -> None:
     """Print the waivers as a token list. People give up their own tokens on the page Capabilities."""
-    accounts(session)
+    set_up_account_services(session)
     from capabilities.anchor.contexts import load_valid_anchors
     from capabilities.token import waiver
     from capabilities.token.rules.tokens import TokenList
 
-    if is_key(tokens):
-        listed = [token for token in load_valid_anchors(context)[1].provide if token.key == tokens]
-        if not listed:
+    if is_token_key(tokens):
+        selected = [token for token in load_valid_anchors(context)[1].provide if token.key == tokens]
+        if not selected:
             raise not_found("token", tokens)
     else:
-        listed = list(read_tokens(tokens))
-    signer = _signer(session, context)
+        selected = list(read_tokens(tokens))
+    signer = _load_signer(session, context)
     waivers = change_confirmed(
-        session, "/dms/cap/waive", lambda: waiver.waive_tokens(listed, signer), ask=False
+        session, "/dms/cap/waive", lambda: waiver.waive_tokens(selected, signer), ask=False
     )
-    note("/dms/cap/waive", {"Context": context, "Keys": [token.key for token in listed]})
-    session.output.json(TokenList(waivers).document())
+    record_cli_audit("/dms/cap/waive", {"Context": context, "Keys": [token.key for token in selected]})
+    session.output.print_json(TokenList(waivers).document())
 
 
-@verb(
+@cli_command(
     "renew", help="Issue a granted token again for the same length of time; the old one expires.", group=cap
 )
 @click.argument("number", type=int, metavar="ID")
 def renew(session: Session, number: int) -> None:
     """Print the new token as a token list."""
-    accounts(session)
+    set_up_account_services(session)
     from capabilities.token import services as grants
     from capabilities.token.rules.tokens import TokenList
     from node.cap.behaviors.tokens import get_issued_token_row
 
     row = get_issued_token_row(number, "")
-    token = grants.renew_grant(row, key=_signer(session, row.context) if row.context else None)
-    note("/dms/cap/renew", {"ID": number})
-    session.output.json(TokenList((token,)).document())
+    token = grants.renew_grant(row, key=_load_signer(session, row.context) if row.context else None)
+    record_cli_audit("/dms/cap/renew", {"ID": number})
+    session.output.print_json(TokenList((token,)).document())
 
 
-def _asked(
+def _build_token_arguments(
     session: Session,
     *,
     default_days: float,
@@ -220,9 +234,9 @@ def _asked(
     for path in (*paths, *topics):
         if not path.startswith("/") or path != path.strip():
             raise click.UsageError(f"{path!r} is not a path; a path begins with /")
-    expires_ns = _expires_ns(days, expiry) or (_in(default_days) if default_days else 0)
+    expires_ns = _parse_expiry_ns(days, expiry) or (_days_from_now_ns(default_days) if default_days else 0)
     return {
-        "subject": did_of_subject(session, subject),
+        "subject": resolve_subject_did(session, subject),
         "capabilities": paths,
         "expires_ns": expires_ns,
         "audience": audience,
@@ -231,7 +245,7 @@ def _asked(
     }
 
 
-def _signer(session: Session, context: str) -> Signer:
+def _load_signer(session: Session, context: str) -> Signer:
     """Return the key of the context. For a key on a hardware wallet, ask the user to confirm on the device."""
     from capabilities.anchor.contexts import load_context_signer
     from capabilities.key.rules.hardware_wallet import LedgerKey
@@ -242,21 +256,25 @@ def _signer(session: Session, context: str) -> Signer:
     return key
 
 
-def _noted(verb_: str, context: str, asked: dict[str, Any]) -> None:
-    said = {"Context": context, "Subject": asked["subject"], "Capabilities": list(asked["capabilities"])}
-    note(f"/dms/cap/{verb_}", said)
+def _record_token_audit(action: str, context: str, token_arguments: dict[str, Any]) -> None:
+    request = {
+        "Context": context,
+        "Subject": token_arguments["subject"],
+        "Capabilities": list(token_arguments["capabilities"]),
+    }
+    record_cli_audit(f"/dms/cap/{action}", request)
 
 
-def _in(days: float) -> int:
+def _days_from_now_ns(days: float) -> int:
     return time.time_ns() + int(days * DAY_S * NS)
 
 
-def _expires_ns(days: float | None, expiry: str) -> int:
+def _parse_expiry_ns(days: float | None, expiry: str) -> int:
     """Return the end of the token in ns since 1970, or 0 without --days and --expiry."""
     if days is not None and expiry:
         raise click.UsageError("give either --days or --expiry, not both")
     if days is not None:
-        return _in(days)
+        return _days_from_now_ns(days)
     if not expiry:
         return 0
     now = datetime.now(UTC)

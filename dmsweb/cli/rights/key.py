@@ -15,18 +15,20 @@ from capabilities.key.rules.keys import KeyType, PrivateKey, Signer
 from capabilities.key.rules.wallet_accounts import is_ledger_context
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.output import table
-from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.launch.processes.members import site_runs
+from dmsweb.cli.common.output import build_table
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.launch.processes.members import is_site_running
 
-_LARGEST = 16_384
+_MAX_KEY_BYTES = 16_384
 # The name of the node's own key, which a running site keeps in memory.
 NODE_KEY = "dms"
 
-key = verbs("key", help="Manage keys in the keystore and on a hardware wallet; needs no running site.")
+key = create_command_group(
+    "key", help="Manage keys in the keystore and on a hardware wallet; needs no running site."
+)
 
 
-@verb("new", help="Create a key and print its DID.", group=key)
+@cli_command("new", help="Create a key and print its DID.", group=key)
 @click.argument("name")
 @click.option(
     "--type",
@@ -39,11 +41,11 @@ key = verbs("key", help="Manage keys in the keystore and on a hardware wallet; n
 @click.option("--force", "-f", is_flag=True, help="Replace a key of that name; the old one is lost.")
 def new(session: Session, name: str, kind: str, force: bool) -> None:
     """Generate a key and encrypt it with the passphrase."""
-    made = PrivateKey.generate(KeyType.Ed25519 if kind == "ed25519" else KeyType.Secp256k1)
-    _store(session, name, made, force)
+    private_key = PrivateKey.generate(KeyType.Ed25519 if kind == "ed25519" else KeyType.Secp256k1)
+    _store_key(session, name, private_key, force)
 
 
-@verb(
+@cli_command(
     "did",
     help="Print the DID of a key. ledger, ledger:ACCOUNT and ledger:ALIAS mean keys on a hardware wallet.",
     group=key,
@@ -51,24 +53,27 @@ def new(session: Session, name: str, kind: str, force: bool) -> None:
 @click.argument("name")
 def did(session: Session, name: str) -> None:
     if is_ledger_context(name):
-        _ledger_did(session, name)
+        _print_wallet_did(session, name)
         return
-    found = signer_of(session, name)
-    answer = {"name": name, "did": encode_did_key(found.public), "peer_id": found.public.peer_id()}
-    session.show(answer, answer["did"])
+    signer = load_keystore_signer(session, name)
+    document = {"name": name, "did": encode_did_key(signer.public), "peer_id": signer.public.peer_id()}
+    session.show(document, document["did"])
 
 
-@verb("list", help="List the keys in the keystore.", group=key)
+@cli_command("list", help="List the keys in the keystore.", group=key)
 def listing(session: Session) -> None:
     """List the keystore files without unlocking any."""
     files = sorted(session.home.path("key").glob("*.json"))
-    answer = {"items": [{"name": file.stem, "file": str(file)} for file in files], "total": len(files)}
+    document = {"items": [{"name": file.stem, "file": str(file)} for file in files], "total": len(files)}
     session.show(
-        answer, lambda out: out.table(table(["name", "file"], [[file.stem, str(file)] for file in files]))
+        document,
+        lambda out: out.print_table(
+            build_table(["name", "file"], [[file.stem, str(file)] for file in files])
+        ),
     )
 
 
-@verb(
+@cli_command(
     "import",
     help="Import a key from a keystore file, or from a file with hex digits (-: standard input).",
     group=key,
@@ -81,64 +86,66 @@ def importing(session: Session, name: str, file: str, force: bool) -> None:
 
     DMS_IMPORT_PASSPHRASE holds the passphrase of the imported keystore file; without it, the user is asked.
     """
-    _store(session, name, _imported(file), force)
+    _store_key(session, name, _read_imported_key(file), force)
 
 
-@verb("delete", help="Delete a key.", group=key)
+@cli_command("delete", help="Delete a key.", group=key)
 @click.argument("name")
 @click.option("--yes", "-y", is_flag=True, help="Delete without asking.")
 def delete(session: Session, name: str, yes: bool) -> None:
     """Delete the keystore file if the passphrase opens it."""
-    path = key_path(session, name)
+    path = get_key_path(session, name)
     keystore.read_keystore(path)
-    _spare_node(session, name)
+    _require_key_not_in_use(session, name)
     if not yes:
         _confirm(f"delete the key {name}? It cannot be restored", "--yes")
-    keystore.delete_keystore(path, session.home.passphrase())
-    agent.lock_agent_keys(session.home.socket)
+    keystore.delete_keystore(path, session.home.get_passphrase())
+    agent.lock_agent_keys(session.home.get_socket_path)
     session.show({"name": name, "deleted": True}, f"deleted {name}")
 
 
-@verb("lock", help="Make the running site forget the keys that it keeps unlocked for commands.", group=key)
+@cli_command(
+    "lock", help="Make the running site forget the keys that it keeps unlocked for commands.", group=key
+)
 def lock(session: Session) -> None:
     """Lock all keys except the node's own. Each is unlocked again at its next use."""
-    answer = {"locked": agent.lock_agent_keys(session.home.socket)}
-    words = "locked" if answer["locked"] else "no running site keeps keys unlocked"
-    session.show(answer, words)
+    document = {"locked": agent.lock_agent_keys(session.home.get_socket_path)}
+    message = "locked" if document["locked"] else "no running site keeps keys unlocked"
+    session.show(document, message)
 
 
-def _ledger_did(session: Session, name: str) -> None:
-    from dmsweb.cli.rights.key_ledger import ledger_of
+def _print_wallet_did(session: Session, name: str) -> None:
+    from dmsweb.cli.rights.key_ledger import load_hardware_wallet_key
 
-    found = ledger_of(session, name)
-    whose = encode_did_key(found.public)
-    answer = {"name": name, "did": whose, "account": found.index, "address": found.address}
-    session.show(answer, whose)
+    wallet_key = load_hardware_wallet_key(session, name)
+    wallet_did = encode_did_key(wallet_key.public)
+    document = {"name": name, "did": wallet_did, "account": wallet_key.index, "address": wallet_key.address}
+    session.show(document, wallet_did)
 
 
-def key_path(session: Session, name: str) -> Path:
+def get_key_path(session: Session, name: str) -> Path:
     """Return the keystore file of the key `name`. Raises Refusal if `name` is not valid."""
     keystore.validate_key_name(name)
     return session.home.path("key", f"{name}.json")
 
 
-def signer_of(session: Session, name: str) -> Signer:
+def load_keystore_signer(session: Session, name: str) -> Signer:
     """Return a signer for the key `name` of the keystore: the running site signs, or the key is unlocked here."""
-    path, passphrase = key_path(session, name), session.home.passphrase()
+    path, passphrase = get_key_path(session, name), session.home.get_passphrase()
     if name == keystore.USER and not path.exists():
         keystore.load_or_create_key(path, passphrase)
-    return agent.open_agent_signer(session.home.socket, path, passphrase)
+    return agent.open_agent_signer(session.home.get_socket_path, path, passphrase)
 
 
-def _store(session: Session, name: str, secret: PrivateKey, force: bool) -> None:
+def _store_key(session: Session, name: str, secret: PrivateKey, force: bool) -> None:
     if is_ledger_context(name):
         raise Refusal(
             "hardware_key",
             f"hardware key: {name} means a key on the hardware wallet, which accepts no other keys",
             hint=f"choose another name; `{DMS} key did ledger` shows the wallet's key",
         )
-    path = key_path(session, name)
-    _spare_node(session, name)
+    path = get_key_path(session, name)
+    _require_key_not_in_use(session, name)
     if path.exists() and not force:
         if not sys.stdin.isatty():
             raise Refusal(
@@ -149,17 +156,17 @@ def _store(session: Session, name: str, secret: PrivateKey, force: bool) -> None
         _confirm(f"replace the key {name}? The old one cannot be restored", "--force")
     session.home.create()
     replaced = path.exists()
-    keystore.write_keystore(path, keystore.seal_key(name, secret, session.home.passphrase()))
+    keystore.write_keystore(path, keystore.seal_key(name, secret, session.home.get_passphrase()))
     if replaced:
-        agent.lock_agent_keys(session.home.socket)
+        agent.lock_agent_keys(session.home.get_socket_path)
     public = secret.public
-    answer = {"name": name, "did": encode_did_key(public), "peer_id": public.peer_id(), "file": str(path)}
-    session.show(answer, answer["did"])
+    document = {"name": name, "did": encode_did_key(public), "peer_id": public.peer_id(), "file": str(path)}
+    session.show(document, document["did"])
 
 
-def _spare_node(session: Session, name: str) -> None:
+def _require_key_not_in_use(session: Session, name: str) -> None:
     """Refuse to delete or replace the key of a running site: its database and its peers know the node by this key."""
-    if name == NODE_KEY and site_runs(session.home):
+    if name == NODE_KEY and is_site_running(session.home):
         raise Refusal(
             "key_in_use", f"{name} is the key of the running site", hint=f"stop the site with {DMS} down"
         )
@@ -171,20 +178,20 @@ def _confirm(question: str, option: str) -> None:
     click.confirm(question, abort=True, err=True)
 
 
-def _imported(file: str) -> PrivateKey:
+def _read_imported_key(file: str) -> PrivateKey:
     try:
         # Standard input stays open: a later check asks whether it is a terminal.
         stream = nullcontext(sys.stdin.buffer) if file == "-" else Path(file).open("rb")  # noqa: SIM115
         with stream as source:
-            data = source.read(_LARGEST + 1)
+            data = source.read(_MAX_KEY_BYTES + 1)
     except OSError as error:
         raise Refusal("unreadable_file", f"{file}: {error.strerror}", hint="give the path of a key") from None
-    if len(data) > _LARGEST:
+    if len(data) > _MAX_KEY_BYTES:
         raise Refusal(
-            "invalid_key", f"{file} is larger than {_LARGEST} bytes", hint="give a file with one key"
+            "invalid_key", f"{file} is larger than {_MAX_KEY_BYTES} bytes", hint="give a file with one key"
         )
     if data.lstrip().startswith(b"{"):
-        return _unsealed(file)
+        return _unseal_key_file(file)
     try:
         raw = bytes.fromhex(data.decode("ascii").strip().removeprefix("0x"))
     except ValueError:
@@ -196,7 +203,7 @@ def _imported(file: str) -> PrivateKey:
     return PrivateKey(KeyType.Ed25519, raw) if len(raw) == 32 else PrivateKey.unmarshal(raw)
 
 
-def _unsealed(file: str) -> PrivateKey:
+def _unseal_key_file(file: str) -> PrivateKey:
     if file == "-":
         raise Refusal(
             "invalid_key", "a keystore file cannot be read from standard input", hint="give its path"

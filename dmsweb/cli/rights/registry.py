@@ -8,16 +8,16 @@ import click
 
 from capabilities.rules.product import DMS
 from deployments.storage.secret.rules.registries import HUB, format_login_secret_name, parse_login_registry
-from dmsweb.cli.common.output import table
-from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.rights.secret import cells_of, team_option
+from dmsweb.cli.common.output import build_table
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.cli.rights.secret import build_secret_cells, team_option
 
-registry = verbs(
+registry = create_command_group(
     "registry", help="Log in at image registries, so that your deployments can use private images."
 )
 
 
-@verb("login", help=f"Keep a login for a registry; without HOST for {HUB}.", group=registry)
+@cli_command("login", help=f"Keep a login for a registry; without HOST for {HUB}.", group=registry)
 @click.argument("host", default=HUB)
 @click.option("--username", "-u", default="", metavar="NAME", help="Your name there; default: it asks.")
 @click.option("--password-stdin", is_flag=True, help="Read the password from standard input.")
@@ -37,12 +37,12 @@ def login(session: Session, host: str, username: str, password_stdin: bool, team
     if not password:
         raise click.UsageError("the password is empty")
     payload = {"Name": name, "Secret": f"{username}:{password}"} | ({"Team": team} if team else {})
-    answer = session.call("/dms/node/deployment/secret/set", payload)
+    response = session.call("/dms/node/deployment/secret/set", payload)
     text = f"deployments of {team or 'yours'} use this login for images of {parse_login_registry(name)}"
-    session.show(answer, text)
+    session.show(response, text)
 
 
-@verb("logout", help="Forget a login; refused while an unfinished deployment uses it.", group=registry)
+@cli_command("logout", help="Forget a login; refused while an unfinished deployment uses it.", group=registry)
 @click.argument("host", default=HUB)
 @click.option("--force", is_flag=True, help="Forget it nevertheless. What uses it cannot start again.")
 @team_option
@@ -53,17 +53,19 @@ def logout(session: Session, host: str, force: bool, team: str) -> None:
         | ({"Team": team} if team else {})
         | ({"Force": True} if force else {})
     )
-    answer = session.call("/dms/node/deployment/secret/delete", payload)
-    session.show(answer, f"the login for {parse_login_registry(format_login_secret_name(host))} is deleted")
+    response = session.call("/dms/node/deployment/secret/delete", payload)
+    session.show(response, f"the login for {parse_login_registry(format_login_secret_name(host))} is deleted")
 
 
-@verb("list", help="List the registries for which you and your teams have logins.", group=registry)
+@cli_command("list", help="List the registries for which you and your teams have logins.", group=registry)
 def listing(session: Session) -> None:
     """Show the secrets that are logins."""
-    answer = session.whole("/dms/node/deployment/secret/list", "Secrets")
-    found = [(host, item) for item in answer["Secrets"] if (host := parse_login_registry(item["Name"]))]
-    rows = [[host, *cells_of(item).values()] for host, item in found]
-    shown = table(["registry", "owner", "changed", "used by"], rows)
+    response = session.whole("/dms/node/deployment/secret/list", "Secrets")
+    login_secrets = [
+        (host, item) for item in response["Secrets"] if (host := parse_login_registry(item["Name"]))
+    ]
+    rows = [[host, *build_secret_cells(item).values()] for host, item in login_secrets]
+    logins_table = build_table(["registry", "owner", "changed", "used by"], rows)
     empty = f"no logins; {DMS} registry login HOST keeps one"
-    logins = [{**item, "Registry": host} for host, item in found]
-    session.show({"Logins": logins}, lambda out: out.table(shown, empty))
+    logins = [{**item, "Registry": host} for host, item in login_secrets]
+    session.show({"Logins": logins}, lambda out: out.print_table(logins_table, empty))

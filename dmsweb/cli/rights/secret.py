@@ -14,25 +14,27 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.output import Output, moment
-from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.common.simple import Cells, lists
+from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
+from dmsweb.cli.common.output import Output, format_timestamp
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
 
-secret = verbs("secret", help="Set, list or delete secrets, which containers get when they start.")
+secret = create_command_group(
+    "secret", help="Set, list or delete secrets, which containers get when they start."
+)
 team_option = click.option("--team", default="", metavar="ORG/TEAM", help="The secret belongs to this team.")
 
 
-def users(listed: Sequence[answers.SecretUser]) -> str:
+def format_secret_users(users: Sequence[answers.SecretUser]) -> str:
     """Return the names of a secret's users with the beginnings of their ids."""
-    return ", ".join(f"{_kind(one)}{one['Name']} ({one['ID'][:8]})" for one in listed)
+    return ", ".join(f"{_format_kind_prefix(user)}{user['Name']} ({user['ID'][:8]})" for user in users)
 
 
-def _kind(user: answers.SecretUser) -> str:
+def _format_kind_prefix(user: answers.SecretUser) -> str:
     """Return the words before the name of a user that is no deployment. Earlier releases name only deployments."""
     return "" if user.get("Kind", "deployment") == "deployment" else f"the {user['Kind']} "
 
 
-@verb(
+@cli_command(
     "set",
     help="Store a secret. The value comes from standard input, from a prompt that does not show it, or from --file.",
     group=secret,
@@ -42,7 +44,7 @@ def _kind(user: answers.SecretUser) -> str:
 @click.option("--restart", is_flag=True, help="Restart the running allocations that use it.")
 @team_option
 def put(session: Session, name: str, file: str, restart: bool, team: str) -> None:
-    value = _from_file(file) if file else _from_input(name)
+    value = _read_from_file(file) if file else _read_from_input(name)
     payload: dict[str, Any] = {"Name": name} | ({"Team": team} if team else {})
     try:
         payload["Secret"] = value.decode()
@@ -50,41 +52,45 @@ def put(session: Session, name: str, file: str, restart: bool, team: str) -> Non
         payload["SecretBase64"] = base64.b64encode(value).decode()
     if "\0" in payload.get("Secret", ""):
         payload["SecretBase64"] = base64.b64encode(payload.pop("Secret").encode()).decode()
-    answer = session.call("/dms/node/deployment/secret/set", payload | ({"Restart": True} if restart else {}))
+    response = session.call(
+        "/dms/node/deployment/secret/set", payload | ({"Restart": True} if restart else {})
+    )
 
-    def people(out: Output) -> None:
-        out.line(f"{answer['Name']} is {'stored' if answer['New'] else 'changed'}")
-        for one in answer["Restarted"]:
-            out.line(f"restarting {one}")
-        for one in answer["NotRestarted"]:
-            out.line(f"not restarted: {one}")
-        deployments = [one for one in answer["UsedBy"] if not _kind(one)]
-        if deployments and not restart and not answer["New"]:
-            out.line(f"used by {users(deployments)}; they get the new value when they restart")
-            out.line(f"{DMS} secret set {name} --restart sets a value and restarts them")
+    def render(out: Output) -> None:
+        out.print_line(f"{response['Name']} is {'stored' if response['New'] else 'changed'}")
+        for allocation in response["Restarted"]:
+            out.print_line(f"restarting {allocation}")
+        for allocation in response["NotRestarted"]:
+            out.print_line(f"not restarted: {allocation}")
+        deployments = [user for user in response["UsedBy"] if not _format_kind_prefix(user)]
+        if deployments and not restart and not response["New"]:
+            out.print_line(
+                f"used by {format_secret_users(deployments)}; they get the new value when they restart"
+            )
+            out.print_line(f"{DMS} secret set {name} --restart sets a value and restarts them")
 
-    session.show(answer, people)
+    session.show(response, render)
 
 
-def _from_file(file: str) -> bytes:
+def _read_from_file(file: str) -> bytes:
     try:
         with Path(file).open("rb") as stream:
-            return _limited(stream)
-    except OSError as fault:
-        raise Refusal("file_unreadable", f"{file}: {fault.strerror or fault}") from None
+            return _read_within_limit(stream)
+    except OSError as error:
+        raise Refusal("file_unreadable", f"{file}: {error.strerror or error}") from None
 
 
-def _from_input(name: str) -> bytes:
+def _read_from_input(name: str) -> bytes:
     """Return the value from a prompt or standard input. The line break behind a single line does not belong to it."""
     if sys.stdin.isatty():
         text: str = click.prompt(f"Value of {name}", hide_input=True, err=True)
         return text.encode()
-    value = _limited(sys.stdin.buffer)
+    value = _read_within_limit(sys.stdin.buffer)
     single = value.removesuffix(b"\n").removesuffix(b"\r")
     return value if b"\n" in single else single
 
 
-def _limited(stream: BinaryIO) -> bytes:
+def _read_within_limit(stream: BinaryIO) -> bytes:
     value = stream.read(NUMBERS.secret_max_bytes + 1)
     if len(value) > NUMBERS.secret_max_bytes:
         raise Refusal(
@@ -95,38 +101,40 @@ def _limited(stream: BinaryIO) -> bytes:
     return value
 
 
-@verb(
+@cli_command(
     "list",
     help="List secrets with their owners, their last change, and what uses them.",
     group=secret,
 )
-@lists(
+@call_and_print_table(
     "/dms/node/deployment/secret/list",
     "Secrets",
     empty=f"no secrets; {DMS} secret set NAME stores one",
     paged=True,
 )
 def listing(item: answers.SecretItem) -> Cells:
-    return {"secret": item["Name"], **cells_of(item)}
+    return {"secret": item["Name"], **build_secret_cells(item)}
 
 
-def cells_of(item: answers.SecretItem) -> Cells:
+def build_secret_cells(item: answers.SecretItem) -> Cells:
     """Return the cells that follow the name of a secret or a login."""
-    owner, used_by = item["Team"] or item["OwnerName"], users(item["UsedBy"]) or "-"
-    return {"owner": owner, "changed": moment(item["ChangedAt"]), "used by": used_by}
+    owner, used_by = item["Team"] or item["OwnerName"], format_secret_users(item["UsedBy"]) or "-"
+    return {"owner": owner, "changed": format_timestamp(item["ChangedAt"]), "used by": used_by}
 
 
-@verb("delete", help="Delete a secret; refused while a deployment, schedule or array uses it.", group=secret)
+@cli_command(
+    "delete", help="Delete a secret; refused while a deployment, schedule or array uses it.", group=secret
+)
 @click.argument("name")
 @click.option("--force", is_flag=True, help="Delete it nevertheless. What uses it cannot start again.")
 @team_option
 def delete(session: Session, name: str, force: bool, team: str) -> None:
     payload = {"Name": name} | ({"Team": team} if team else {}) | ({"Force": True} if force else {})
-    answer = session.call("/dms/node/deployment/secret/delete", payload)
+    response = session.call("/dms/node/deployment/secret/delete", payload)
 
-    def people(out: Output) -> None:
-        out.line(f"{answer['Name']} is deleted")
-        if answer["UsedBy"]:
-            out.line(f"{users(answer['UsedBy'])} cannot start again without it")
+    def render(out: Output) -> None:
+        out.print_line(f"{response['Name']} is deleted")
+        if response["UsedBy"]:
+            out.print_line(f"{format_secret_users(response['UsedBy'])} cannot start again without it")
 
-    session.show(answer, people)
+    session.show(response, render)

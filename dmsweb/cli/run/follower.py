@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
 # The stream closes by itself after the end. If a proxy keeps it open, the command must end nevertheless.
 DRAIN_S = 10.0
-LOOK_S = 0.2
+POLL_S = 0.2
 
 
-class Follower:
+class LogStreamFollower:
     """Prints `stream` of an allocation's log, in a thread with its own connection.
 
     With --json, `chunks` collects the text instead. `missing` holds the notices about parts that could not be read.
@@ -32,16 +32,16 @@ class Follower:
         self.stream = stream
         self.chunks: list[bytes] = []
         self.missing: list[str] = []
-        self._said: set[str] = set()
+        self._seen_notices: set[str] = set()
         self._session = session
         self._path = f"/allocations/{allocation}/logs/"
-        self._client = Client.to(session.home, session.url, session.token)
+        self._client = Client.connect(session.home, session.url, session.token)
         self._lock = lock
         self._attempt = attempt
-        self._passed = 0
-        self._moved = 0.0
+        self._written_bytes = 0
+        self._progressed_at = 0.0
         self._turn = 0
-        self._whole = False
+        self._complete = False
         self._thread = threading.Thread(target=self._follow, name=f"log-{stream}", daemon=True)
 
     @property
@@ -55,17 +55,17 @@ class Follower:
 
     def finish(self) -> None:
         """Print the rest of the log after the allocation has ended. Raises Refusal if that fails."""
-        self._moved = time.monotonic()
+        self._progressed_at = time.monotonic()
         while self._thread.is_alive():
-            self._thread.join(LOOK_S)
+            self._thread.join(POLL_S)
             # The lock is held while a chunk is written, so a slow reader of our output causes no time-out.
             with self._lock:
-                if time.monotonic() - self._moved > DRAIN_S:
+                if time.monotonic() - self._progressed_at > DRAIN_S:
                     break
         with self._lock:
             self._turn += 1
-        if not self._whole:
-            self._client = Client.to(self._session.home, self._session.url, self._session.token)
+        if not self._complete:
+            self._client = Client.connect(self._session.home, self._session.url, self._session.token)
             self._read(self._turn, follow=False)
 
     def _follow(self) -> None:
@@ -77,7 +77,7 @@ class Follower:
 
     def _read(self, turn: int, *, follow: bool) -> None:
         """Print the part of the log that is not printed yet. Stop when `finish` has started another reading."""
-        known = self._passed
+        skip_bytes = self._written_bytes
         # The output of a command is for who has started it, with every byte.
         params = {"stream": self.stream, "exact": "1"} | ({"follow": "1"} if follow else {})
         if self._attempt:
@@ -87,26 +87,26 @@ class Follower:
                 if turn != self._turn:
                     return
                 if kind == NOTICE:
-                    self._say(chunk)
-                elif known < len(chunk):
-                    self._pass_on(chunk[known:] if known else chunk)
-                self._moved = time.monotonic()
+                    self._report_notice(chunk)
+                elif skip_bytes < len(chunk):
+                    self._write_chunk(chunk[skip_bytes:] if skip_bytes else chunk)
+                self._progressed_at = time.monotonic()
             if kind != NOTICE:
-                known = max(0, known - len(chunk))
-        self._whole = True
+                skip_bytes = max(0, skip_bytes - len(chunk))
+        self._complete = True
 
-    def _say(self, text: bytes) -> None:
-        said = text.decode(errors="replace").removeprefix("... ").rstrip("\n")
-        if said in self._said:
+    def _report_notice(self, text: bytes) -> None:
+        notice = text.decode(errors="replace").removeprefix("... ").rstrip("\n")
+        if notice in self._seen_notices:
             return
-        self._said.add(said)
+        self._seen_notices.add(notice)
         if is_gap_notice(text):
-            self.missing.append(said)
+            self.missing.append(notice)
         else:
-            self._session.output.log(said)
+            self._session.output.log(notice)
 
-    def _pass_on(self, chunk: bytes) -> None:
-        self._passed += len(chunk)
+    def _write_chunk(self, chunk: bytes) -> None:
+        self._written_bytes += len(chunk)
         if self._session.json:
             self.chunks.append(chunk)
             return

@@ -8,86 +8,88 @@ from typing import TYPE_CHECKING, Any, Final
 from capabilities.rules.refusal import Refusal
 from deployments.rules.names import derive_deployment_name
 from deployments.spec.ensemble.parse import parse_ensemble
-from dmsweb.cli.accounts.price import call_agreed
+from dmsweb.cli.accounts.price import call_with_price_confirmation
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.project import meant, typed_project
-from dmsweb.cli.deployment.source import Source, text_of
-from dmsweb.cli.deployment.waiting import events_so_far, wait_for
+from dmsweb.cli.deployment.project import get_project_options, resolve_deployment_name
+from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
+from dmsweb.cli.deployment.waiting import fetch_event_count, wait_for_deployment
 from dmsweb.cli.files.uploads import Uploads
-from dmsweb.cli.run.schedule import schedule_set
+from dmsweb.cli.run.schedule import submit_schedule
 
 if TYPE_CHECKING:
-    from dmsweb.cli.deployment.waiting import Awaited
+    from dmsweb.cli.deployment.waiting import AwaitedDeployment
 
 RUN: Final = "/dms/node/deployment/run"
 START_S = 600.0
-OF_ONE_OFF = ("ID", "Service", "Command", "Entrypoint", "Environment", "Results", "NoDependencies")
+ONE_OFF_FIELDS = ("ID", "Service", "Command", "Entrypoint", "Environment", "Results", "NoDependencies")
 
 
 def submit_one_off(
     session: Session, payload: dict[str, Any], deployment: str, files: Sequence[str], *, yes: bool
 ) -> answers.RunResponse:
     """Start what the service depends on if that has ended, and submit the command."""
-    payload = _of_project(session, payload, deployment, files)
+    payload = _add_project_fields(session, payload, deployment, files)
     try:
-        return call_agreed(session, RUN, payload, yes=yes)
+        return call_with_price_confirmation(session, RUN, payload, yes=yes)
     except Refusal as refusal:
         if refusal.code != "dependency_not_ready":
             raise
         names = [reason["path"] for reason in refusal.to_problem()["errors"]]
     start_and_wait(session, payload["ID"], names, yes=yes, timeout_s=payload.get("DeadlineSeconds", START_S))
-    return call_agreed(session, RUN, payload, yes=yes)
+    return call_with_price_confirmation(session, RUN, payload, yes=yes)
 
 
 def start_and_wait(
     session: Session, deployment: str, names: Sequence[str], *, yes: bool, timeout_s: float = START_S
-) -> Awaited:
+) -> AwaitedDeployment:
     """Start ended allocations, show the steps, and return the deployment once it is up or has failed."""
     session.output.log(f"waiting for {', '.join(names)}")
     key = session.deployment(deployment)["id"]
-    told = events_so_far(session, key)
-    call_agreed(session, "/dms/node/deployment/start", {"ID": key, "AllocationNames": names}, yes=yes)
-    return wait_for(session, key, timeout_s, told)
+    event_offset = fetch_event_count(session, key)
+    call_with_price_confirmation(
+        session, "/dms/node/deployment/start", {"ID": key, "AllocationNames": names}, yes=yes
+    )
+    return wait_for_deployment(session, key, timeout_s, event_offset)
 
 
 def schedule_one_off(
     session: Session, payload: dict[str, Any], deployment: str, files: Sequence[str], *, yes: bool
 ) -> None:
     """Make a schedule of the command. If the service is deployed, each run is like its version of that moment."""
-    payload = _of_project(session, payload, deployment, files)
-    if payload["ID"] and payload["Service"] in _services(session, payload["ID"]):
+    payload = _add_project_fields(session, payload, deployment, files)
+    if payload["ID"] and payload["Service"] in _fetch_service_names(session, payload["ID"]):
         payload.pop("Ensemble", None)
     del payload["Stdin"]
-    one_off = {name: payload.pop(name) for name in OF_ONE_OFF}
-    schedule_set(session, payload | {"OneOff": one_off}, yes=yes)
+    one_off = {name: payload.pop(name) for name in ONE_OFF_FIELDS}
+    submit_schedule(session, payload | {"OneOff": one_off}, yes=yes)
 
 
-def _services(session: Session, deployment: str) -> set[str]:
+def _fetch_service_names(session: Session, deployment: str) -> set[str]:
     info = session.call("/dms/node/deployment/info", {"ID": deployment})
-    return {one["service"] for one in info["Allocations"]}
+    return {allocation["service"] for allocation in info["Allocations"]}
 
 
-def _of_project(
+def _add_project_fields(
     session: Session, payload: dict[str, Any], deployment: str, files: Sequence[str]
 ) -> dict[str, Any]:
     """Add the deployment, and the ensemble of `files` or this folder. With only `deployment`, there is none."""
-    project = typed_project()
+    project = get_project_options()
     if files or project.env_files or project.directory or not deployment:
         if not files:
-            meant(session, "")  # says what to do in a folder without a compose file
+            resolve_deployment_name(session, "")  # says what to do in a folder without a compose file
         uploads = Uploads(site=session)
-        source = Source(tuple(files), project.profiles, project.env_files, service=payload["Service"])
-        text, _ = text_of(session, source, uploads, strict=False)
+        source = SourceOptions(tuple(files), project.profiles, project.env_files, service=payload["Service"])
+        text, _ = load_ensemble_text(session, source, uploads, strict=False)
         uploads.upload(session)
         payload = payload | {"Ensemble": text}
-        deployment = deployment or _deployed(
+        deployment = deployment or _fetch_deployment_id(
             session, derive_deployment_name(parse_ensemble(text).require_ensemble())
         )
     return payload | {"ID": deployment}
 
 
-def _deployed(session: Session, name: str) -> str:
+def _fetch_deployment_id(session: Session, name: str) -> str:
     """Return the id of the deployment of this name, empty if there is none."""
     try:
         return str(session.deployment(name)["id"])

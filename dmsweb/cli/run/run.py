@@ -18,37 +18,37 @@ from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU
 from deployments.spec.ensemble.text.shorthand import ShorthandError
 from deployments.spec.formats.ignore import IgnoreRules
-from dmsweb.cli.accounts.consent import machines, own_machines_option
-from dmsweb.cli.accounts.price import agreed, call_agreed, consent
-from dmsweb.cli.array.following import array_submit, run_array, tell_submitted
-from dmsweb.cli.array.options import Asked, after_options, array_options
-from dmsweb.cli.common.command_line import split_of
+from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
+from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation, confirm_price
+from dmsweb.cli.array.follower import follow_new_array, print_submitted_array, submit_array_request
+from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
+from dmsweb.cli.common.command_line import get_split_arguments
 from dmsweb.cli.common.gpu_option import GpuShorthand
-from dmsweb.cli.common.options import Finite, Seconds
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import called
-from dmsweb.cli.deployment.show import tell_public
-from dmsweb.cli.files.ignore import files_of, warn_of_private
-from dmsweb.cli.files.repository import Folder, fetch
-from dmsweb.cli.files.results import Results, Wanted
-from dmsweb.cli.files.stdin import Feeder, comes, has_input
-from dmsweb.cli.files.upload import upload
-from dmsweb.cli.run.docker_ways import DockerSize, RunCommand
-from dmsweb.cli.run.schedule import schedule_set, timing_options
-from dmsweb.cli.run.single import CPU, RAM, Single, variables
-from dmsweb.cli.run.watch import EXIT_OURS, Watch
+from dmsweb.cli.common.options import FiniteNumber, Seconds
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.project import fetch_display_name
+from dmsweb.cli.deployment.show import print_inherited_publications
+from dmsweb.cli.files.ignore import make_ignore_file_reader, warn_about_private_files
+from dmsweb.cli.files.repository import FolderOrRepository, fetch_repository_on_site
+from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
+from dmsweb.cli.files.stdin import StdinFeeder, has_input, is_input_ready
+from dmsweb.cli.files.upload import upload_path
+from dmsweb.cli.run.docker_syntax import DockerSize, RunCommand
+from dmsweb.cli.run.schedule import submit_schedule, timing_options
+from dmsweb.cli.run.single_task import CPU, RAM, SingleTask, resolve_env_options
+from dmsweb.cli.run.watch import EXIT_DMS_ERROR, RunWatcher
 
 DISK = "512MiB"
-OF_ITS_OWN = frozenset(
+STANDALONE_OPTIONS = frozenset(
     {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull", "sleep_after"}
     | {"stop_timeout", "fresh_results"}
 )
-OF_A_CONTAINER = frozenset({"workdir", "user", "shm_size", "datasets", "sleep_after", "stop_timeout"})
-OF_A_SERVICE = frozenset({"deployment", "files", "no_deps"})
-ROOM_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
+CONTAINER_OPTIONS = frozenset({"workdir", "user", "shm_size", "datasets", "sleep_after", "stop_timeout"})
+SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
+EXTRA_DISK_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
 
 
-@verb(
+@cli_command(
     "run",
     help="Run one command, show its log and return its exit code: run IMAGE CMD..., or without Docker "
     "run --executor process CMD..., or as a service of a compose project: run --service NAME CMD... The command "
@@ -78,7 +78,7 @@ ROOM_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
     "--cpu",
     "--cpus",
     "cpu",
-    type=Finite(),
+    type=FiniteNumber(),
     help=f"Number of cores. Default: {CPU}, and with a GPU also the idle ones.",
 )
 @click.option(
@@ -155,7 +155,7 @@ ROOM_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
 @click.option(
     "--upload",
     "folder",
-    type=Folder(),
+    type=FolderOrRepository(),
     default=None,
     help="Run the command in a copy of this folder. What its .dmsignore or .dockerignore names stays behind. The "
     "address of a Git repository, such as https://HOST/PATH.git#BRANCH, works, too.",
@@ -213,7 +213,7 @@ ROOM_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
 @array_options
 @timing_options
 @own_machines_option
-@agreed
+@accept_price_option
 def run(
     session: Session,
     words: tuple[str, ...],
@@ -238,15 +238,15 @@ def run(
     memory: str | None,
     tty: bool,
     after: dict[str, object],
-    array: Asked | None,
+    array: ArrayOptions | None,
     times: dict[str, str],
     own_machines: bool,
     yes: bool,
     **options: Any,
 ) -> None:
     """Deploy a task, print its output and exit with its exit code."""
-    _refuse_misplaced(service, executor)
-    words += tuple(split_of(click.get_current_context()).command)
+    _validate_option_placement(service, executor)
+    words += tuple(get_split_arguments(click.get_current_context()).command)
     if times and (remove or tty or timeout is not None):
         raise click.UsageError("a schedule runs while nobody waits, so it excludes --rm, --tty and --timeout")
     if times and array is not None:
@@ -261,42 +261,44 @@ def run(
     if detach and (remove or timeout is not None):
         raise click.UsageError("--detach does not wait for the end, so it excludes --rm and --timeout")
     if array is not None:
-        _refuse_beside_array(array, results, single=bool(service or tty), detach=detach)
+        _validate_array_options(array, results, single=bool(service or tty), detach=detach)
     # As in `exec`, piped input and output do without a terminal.
     tty = tty and (detach or (sys.stdin.isatty() and sys.stdout.isatty() and not session.json))
     if tty and timeout is not None:
         raise click.UsageError("--timeout cannot be used with a terminal")
     if folder is not None and executor != "docker":
         raise click.UsageError("--upload needs a container: a sandbox gets no files")
-    wanted = [Wanted.parse(text) for text in results]
-    image, command = ("", words) if service else _split(words, executor)
-    fed = not (detach or array) and has_input()
-    if fed and executor != "docker":
-        fed = False
-        if comes():
+    result_mappings = [ResultMapping.parse(text) for text in results]
+    image, command = ("", words) if service else _split_image_and_command(words, executor)
+    feeds_stdin = not (detach or array) and has_input()
+    if feeds_stdin and executor != "docker":
+        feeds_stdin = False
+        if is_input_ready():
             session.output.log("standard input stays here: a sandbox gets none")
     try:
-        single = Single(
+        task = SingleTask(
             executor=executor,
             image=image,
             command=command,
-            entrypoint=_words(entrypoint),
+            entrypoint=_split_entrypoint(entrypoint),
             pull=pull or "",
-            stdin=fed,
+            stdin=feeds_stdin,
             tty=tty,
             ram=memory or ram,
-            environment=variables(environment, env_files, os.environ),
-            results=[one.path for one in wanted],
+            environment=resolve_env_options(environment, env_files, os.environ),
+            results=[mapping.path for mapping in result_mappings],
             disk=disk or DISK,
             **options,
         )
-        text = literal(single.ensemble())
-    except ShorthandError as fault:
-        raise click.UsageError(str(fault)) from None
+        text = dump_escaped_ensemble(task.build_ensemble())
+    except ShorthandError as error:
+        raise click.UsageError(str(error)) from None
     try:
-        back = Results(session, wanted) if wanted and not (detach or array) else None
+        downloader = (
+            ResultsDownloader(session, result_mappings) if result_mappings and not (detach or array) else None
+        )
         payload: dict[str, object] = {"Queue": True} if queue else {}
-        payload |= machines(own=own_machines) | after
+        payload |= build_machines_field(own=own_machines) | after
         if deadline is not None:
             payload["DeadlineSeconds"] = deadline
         if service:
@@ -305,60 +307,70 @@ def run(
                 submit_one_off,
             )
 
-            payload |= _as_service(single) | {"Service": service, "NoDependencies": no_deps}
+            payload |= _build_one_off_fields(task) | {"Service": service, "NoDependencies": no_deps}
             if times:
                 schedule_one_off(session, payload | times, deployment, files, yes=yes)
                 return
             key = submit_one_off(session, payload, deployment, files, yes=yes)["EnsembleID"]
         else:
             parse_ensemble(text).require_ensemble()
-            yes = consent(session, text, yes=yes, own=own_machines)
+            yes = confirm_price(session, text, yes=yes, own=own_machines)
             if folder is not None:
-                digest, bytes_ = _brought(session, folder)
-                size = disk or f"{bytes_ + ROOM_BYTES}B"
-                text = literal(replace(single, folder=digest, disk=size).ensemble())
+                digest, bytes_ = _upload_or_fetch_folder(session, folder)
+                size = disk or f"{bytes_ + EXTRA_DISK_BYTES}B"
+                text = dump_escaped_ensemble(replace(task, folder=digest, disk=size).build_ensemble())
             if array is not None:
-                made = array_submit(session, payload | {"Ensemble": text}, array, yes=yes)
+                submitted_array = submit_array_request(session, payload | {"Ensemble": text}, array, yes=yes)
                 if detach:
-                    tell_submitted(session, made)
+                    print_submitted_array(session, submitted_array)
                     return
-                session.exit(run_array(session, made, array, timeout_s=timeout, remove=remove))
+                session.exit(
+                    follow_new_array(session, submitted_array, array, timeout_s=timeout, remove=remove)
+                )
             if times:
-                schedule_set(session, payload | times | {"Ensemble": text}, yes=yes)
+                submit_schedule(session, payload | times | {"Ensemble": text}, yes=yes)
                 return
-            accepted = call_agreed(session, "/dms/node/deployment/new", payload | {"Ensemble": text}, yes=yes)
-            tell_public(session, accepted)
+            accepted = call_with_price_confirmation(
+                session, "/dms/node/deployment/new", payload | {"Ensemble": text}, yes=yes
+            )
+            print_inherited_publications(session, accepted)
             key = accepted["EnsembleID"]
         if detach:
-            answer = {"id": key, "status": "Preparing", "exit_code": None, "log": ""}
-            session.show(answer, key)
+            document = {"id": key, "status": "Preparing", "exit_code": None, "log": ""}
+            session.show(document, key)
             if not session.json:
-                session.output.log(f"{called(session, key)} is submitted; {DMS} logs -f {key[:8]} follows it")
+                session.output.log(
+                    f"{fetch_display_name(session, key)} is submitted; {DMS} logs -f {key[:8]} follows it"
+                )
             return
-        feeder = Feeder(session, key) if fed else None
-        code = Watch(session, key, timeout, feeder, back, tty=tty).to_the_end(remove)
+        feeder = StdinFeeder(session, key) if feeds_stdin else None
+        code = RunWatcher(session, key, timeout, feeder, downloader, tty=tty).follow_until_exit(remove)
     except Refusal as refusal:
         if session.json:
-            session.output.json(refusal.to_problem())
-        session.output.problem(refusal.to_problem())
-        code = EXIT_OURS
+            session.output.print_json(refusal.to_problem())
+        session.output.print_problem(refusal.to_problem())
+        code = EXIT_DMS_ERROR
     session.exit(code)
 
 
-def _refuse_misplaced(service: str, executor: str) -> None:
+def _validate_option_placement(service: str, executor: str) -> None:
     """Refuse the options that a service decides, and those that need a service or a container."""
     context = click.get_current_context()
     for option in context.command.params:
-        given = context.get_parameter_source(option.name or "") is click.core.ParameterSource.COMMANDLINE
-        if given and option.name in (OF_ITS_OWN if service else OF_A_SERVICE):
-            why = "the service decides that" if service else "it needs --service"
-            raise click.UsageError(f"{option.opts[0]} cannot be used here: {why}")
+        is_set = context.get_parameter_source(option.name or "") is click.core.ParameterSource.COMMANDLINE
+        if is_set and option.name in (STANDALONE_OPTIONS if service else SERVICE_OPTIONS):
+            reason = "the service decides that" if service else "it needs --service"
+            raise click.UsageError(f"{option.opts[0]} cannot be used here: {reason}")
         in_sandbox = executor != "docker" and option.name == "tty"
-        if given and (in_sandbox or (option.name in OF_A_CONTAINER and (service or executor != "docker"))):
+        if is_set and (
+            in_sandbox or (option.name in CONTAINER_OPTIONS and (service or executor != "docker"))
+        ):
             raise click.UsageError(f"{option.opts[0]} works only with an image: {DMS} run IMAGE")
 
 
-def _refuse_beside_array(array: Asked, results: tuple[str, ...], *, single: bool, detach: bool) -> None:
+def _validate_array_options(
+    array: ArrayOptions, results: tuple[str, ...], *, single: bool, detach: bool
+) -> None:
     """Refuse the options that only a single command can have."""
     if single:
         raise click.UsageError("an array excludes --service and --tty")
@@ -372,37 +384,37 @@ def _refuse_beside_array(array: Asked, results: tuple[str, ...], *, single: bool
         )
 
 
-def _words(entrypoint: str) -> list[str]:
+def _split_entrypoint(entrypoint: str) -> list[str]:
     try:
         return shlex.split(entrypoint)
-    except ValueError as fault:
-        raise ShorthandError(f"--entrypoint {entrypoint}: {fault}") from None
+    except ValueError as error:
+        raise ShorthandError(f"--entrypoint {entrypoint}: {error}") from None
 
 
-def _as_service(single: Single) -> dict[str, Any]:
+def _build_one_off_fields(task: SingleTask) -> dict[str, Any]:
     """Return the options as members of /dms/node/deployment/run."""
     return {
-        "Command": list(single.command),
-        "Entrypoint": list(single.entrypoint),
-        "Environment": [_escaped(one) for one in single.environment],
-        "Results": list(single.results),
-        "Stdin": single.stdin,
-        "Name": single.name,
-    } | ({"TTY": True} if single.tty else {})  # sites before release 0.4 refuse the member
+        "Command": list(task.command),
+        "Entrypoint": list(task.entrypoint),
+        "Environment": [_escape_placeholders(variable) for variable in task.environment],
+        "Results": list(task.results),
+        "Stdin": task.stdin,
+        "Name": task.name,
+    } | ({"TTY": True} if task.tty else {})  # sites before release 0.4 refuse the member
 
 
-def _brought(session: Session, folder: Path | str) -> tuple[str, int]:
+def _upload_or_fetch_folder(session: Session, folder: Path | str) -> tuple[str, int]:
     """Upload a folder, or let the site fetch a repository; return the digest and the size of the files."""
     if isinstance(folder, str):
-        fetched = fetch(session, folder)
+        fetched = fetch_repository_on_site(session, folder)
         return fetched.digest, fetched.size
-    ignored = IgnoreRules.for_upload(files_of(folder))
-    warn_of_private(session.output, folder, f"the folder {folder}", ignored)
-    found = upload(session, folder, str(folder), ignored=ignored, dated=True)
-    return found.digest, found.bundle.size
+    ignored = IgnoreRules.for_upload(make_ignore_file_reader(folder))
+    warn_about_private_files(session.output, folder, f"the folder {folder}", ignored)
+    scanned = upload_path(session, folder, str(folder), ignored=ignored, dated=True)
+    return scanned.digest, scanned.bundle.size
 
 
-def _split(words: tuple[str, ...], executor: str) -> tuple[str, tuple[str, ...]]:
+def _split_image_and_command(words: tuple[str, ...], executor: str) -> tuple[str, tuple[str, ...]]:
     if executor == "process":
         if not words:
             raise click.UsageError(f"the command is missing: {DMS} run --executor process -- CMD...")
@@ -414,13 +426,13 @@ def _split(words: tuple[str, ...], executor: str) -> tuple[str, tuple[str, ...]]
     return words[0], words[1:]
 
 
-def literal(ensemble: dict[str, Any]) -> str:
+def dump_escaped_ensemble(ensemble: dict[str, Any]) -> str:
     """Return the ensemble as JSON with `${..}` escaped: the shell has expanded the variables already.
 
     `${secret:NAME}` stays, because the site has the value. People read and edit this text on the pages.
     """
-    return _escaped(json.dumps(ensemble, indent=2))
+    return _escape_placeholders(json.dumps(ensemble, indent=2))
 
 
-def _escaped(text: str) -> str:
+def _escape_placeholders(text: str) -> str:
     return text.replace("${", "$${").replace("$${secret:", "${secret:")

@@ -15,20 +15,20 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.output import EXIT_TIMED_OUT, reason_line
+from dmsweb.cli.common.output import EXIT_TIMED_OUT, format_reason_line
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.execute import EXEC, terminal_members
-from dmsweb.cli.deployment.waiting import rest
-from dmsweb.cli.files.results import Results
-from dmsweb.cli.files.stdin import NOT_YET, OVER, Feeder
-from dmsweb.cli.run.follower import Follower
+from dmsweb.cli.deployment.execute import EXEC, build_terminal_fields
+from dmsweb.cli.deployment.waiting import sleep_before_next_poll
+from dmsweb.cli.files.results import ResultsDownloader
+from dmsweb.cli.files.stdin import ENDED_CODES, NOT_YET, StdinFeeder
+from dmsweb.cli.run.follower import LogStreamFollower
 
-EXIT_OURS = 125  # dms failed, not the command; `exec` uses the same code
+EXIT_DMS_ERROR = 125  # dms failed, not the command; `exec` uses the same code
 EXIT_INTERRUPTED = 130
 BY_SIGNAL = 128
 
 
-class Watch:
+class RunWatcher:
     """Follows one run to its end. Ctrl-C shuts the run down; a second Ctrl-C stops following it.
 
     SIGTERM and SIGHUP shut it down, too. They often come twice, from `timeout` or a shell, so only the first counts.
@@ -39,8 +39,8 @@ class Watch:
         session: Session,
         key: str,
         timeout_s: float | None,
-        feeder: Feeder | None = None,
-        results: Results | None = None,
+        feeder: StdinFeeder | None = None,
+        results: ResultsDownloader | None = None,
         *,
         tty: bool = False,
     ) -> None:
@@ -53,7 +53,7 @@ class Watch:
         self.began = time.monotonic()
         self.limit = None if timeout_s is None else time.monotonic() + timeout_s
         self.timeout_s = timeout_s
-        self.followers: list[Follower] = []
+        self.followers: list[LogStreamFollower] = []
         self.instance = ""  # whose log they follow
         self.status = ""
         self.interrupts = 0
@@ -61,27 +61,29 @@ class Watch:
         self.timed_out = False
         self.said: set[str] = set()
 
-    def to_the_end(self, remove: bool) -> int:
+    def follow_until_exit(self, remove: bool) -> int:
         """Follow the deployment until it has ended, and return the exit code."""
-        with self._noting_signals():
-            document = self._followed()
-        return EXIT_INTERRUPTED if document is None else self._ended(document, remove)
+        with self._catch_signals():
+            document = self._wait_until_ended()
+        return EXIT_INTERRUPTED if document is None else self._report_outcome(document, remove)
 
     @contextmanager
-    def _noting_signals(self) -> Iterator[None]:
+    def _catch_signals(self) -> Iterator[None]:
         # `nohup` has set SIGHUP aside, and only the main thread may set a handler.
-        numbers = [one for one in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(one) is signal.SIG_DFL]
+        numbers = [
+            signum for signum in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(signum) is signal.SIG_DFL
+        ]
         if threading.current_thread() is not threading.main_thread():
             numbers = []
         for number in numbers:
-            signal.signal(number, self._signalled)
+            signal.signal(number, self._handle_signal)
         try:
             yield
         finally:
             for number in numbers:
                 signal.signal(number, signal.SIG_DFL)
 
-    def _signalled(self, number: int, frame: object) -> None:
+    def _handle_signal(self, number: int, frame: object) -> None:
         self.signal = self.signal or number
         for stream in (1, 2):
             try:
@@ -89,11 +91,11 @@ class Watch:
             except OSError:  # its terminal has closed, and the run must be cleared away all the same
                 os.dup2(os.open(os.devnull, os.O_WRONLY), stream)
 
-    def _followed(self) -> answers.DeploymentDetail | None:
+    def _wait_until_ended(self) -> answers.DeploymentDetail | None:
         """Return the deployment when it has ended, or None after the second Ctrl-C."""
         while True:
             try:
-                document = self._look()
+                document = self._poll()
                 if document["status"] in TERMINAL:
                     return document
                 if self.signal and not self.interrupts:
@@ -105,7 +107,7 @@ class Watch:
                     self.timed_out = True
                     self.session.output.log(f"not finished after {self.timeout_s:g} s: shutting it down")
                     self._shut_down()
-                rest(self.began)
+                sleep_before_next_poll(self.began)
                 if self.session.interrupted:
                     raise KeyboardInterrupt
             except KeyboardInterrupt:
@@ -119,7 +121,7 @@ class Watch:
                 self.session.output.log("shutting it down; press Ctrl-C again to return without waiting")
                 self._shut_down()
 
-    def _look(self) -> answers.DeploymentDetail:
+    def _poll(self) -> answers.DeploymentDetail:
         document = self.session.deployment(self.key)
         has_changed, self.status = document["status"] != self.status, document["status"]
         if document.get("awaits") and document["status"] == "Preparing" and "awaits" not in self.said:
@@ -127,12 +129,12 @@ class Watch:
             self.session.output.log(document["reason"])
         if self.tty and document["status"] not in TERMINAL:
             if document["status"] == "Running" and not self.attached and not self.interrupts:
-                self._say_ports()
+                self._print_ports()
                 self._attach()
         elif not self.attached and (has_changed or not self.followers or self.followers[-1].has_ended):
             self._follow_current_instance()
         if document["status"] == "Running" and "ports" not in self.said:
-            self._say_ports()
+            self._print_ports()
         return document
 
     def _follow_current_instance(self) -> None:
@@ -150,7 +152,7 @@ class Watch:
             attempt = current["attempt"]  # without it, the log may begin with that of the attempt before
         self.instance, lock = instance, threading.Lock()
         for stream in ("stdout", "stderr"):
-            self.followers.append(Follower(self.session, instance, stream, lock, attempt))
+            self.followers.append(LogStreamFollower(self.session, instance, stream, lock, attempt))
             self.followers[-1].start()
         if self.feeder is not None:
             self.feeder.start()
@@ -171,22 +173,22 @@ class Watch:
 
     def _attach(self) -> None:
         """Connect this terminal to that of the command until it ends. If it has ended before, its log is printed."""
-        from dmsweb.cli.deployment.terminal import carry
+        from dmsweb.cli.deployment.terminal import run_exec_session
 
-        asked = {"EnsembleID": self.key, "Attach": True} | terminal_members(has_tty=True)
+        request = {"EnsembleID": self.key, "Attach": True} | build_terminal_fields(has_tty=True)
         try:
-            code = carry(self.session, self.session.call(EXEC, asked)["Path"], has_tty=True)
+            code = run_exec_session(self.session, self.session.call(EXEC, request)["Path"], has_tty=True)
         except Refusal as refusal:
-            if refusal.code in OVER | {NOT_YET}:
+            if refusal.code in ENDED_CODES | {NOT_YET}:
                 return
-            self.session.output.problem(refusal.to_problem())
+            self.session.output.print_problem(refusal.to_problem())
             self._shut_down()
             code = 0
         self.attached = True
         if code > BY_SIGNAL:
-            self._signalled(code - BY_SIGNAL, None)
+            self._handle_signal(code - BY_SIGNAL, None)
 
-    def _say_ports(self) -> None:
+    def _print_ports(self) -> None:
         self.said.add("ports")
         for item in self.session.pages("/allocations/", deployment=self.key):
             for port in item["ports"]:
@@ -201,16 +203,16 @@ class Watch:
             # The deployment may have ended by itself at this moment; the next poll shows that.
             self.session.output.log(refusal.detail)
 
-    def _ended(self, document: answers.DeploymentDetail, remove: bool) -> int:
+    def _report_outcome(self, document: answers.DeploymentDetail, remove: bool) -> int:
         if self.feeder is not None:
             self.feeder.finish()
         for follower in self.followers:
             follower.finish()
-        found = self.session.pages("/allocations/", deployment=self.key)
-        exit_code = found[0]["exit_code"] if found else None
-        code = self._code(document, exit_code)
+        allocations = self.session.pages("/allocations/", deployment=self.key)
+        exit_code = allocations[0]["exit_code"] if allocations else None
+        code = self._compute_exit_code(document, exit_code)
         reasons = document["reasons"] if exit_code is None and document["status"] == "Failed" else []
-        answer: dict[str, Any] = {
+        outcome: dict[str, Any] = {
             "id": self.key,
             "status": document["status"],
             "reason": document["reason"],
@@ -222,33 +224,33 @@ class Watch:
         for follower in self.followers:
             written = b"".join(follower.chunks)
             try:
-                answer[follower.stream] = written.decode()
+                outcome[follower.stream] = written.decode()
             except UnicodeDecodeError:
-                answer[follower.stream] = written.decode("utf-8", "replace")
-                answer[f"{follower.stream}_base64"] = base64.b64encode(written).decode()
-        answer["log"] = answer["stdout"] + answer["stderr"]
+                outcome[follower.stream] = written.decode("utf-8", "replace")
+                outcome[f"{follower.stream}_base64"] = base64.b64encode(written).decode()
+        outcome["log"] = outcome["stdout"] + outcome["stderr"]
         if missing := list(dict.fromkeys(text for follower in self.followers for text in follower.missing)):
-            answer["missing"] = missing
-            code = code or EXIT_OURS
+            outcome["missing"] = missing
+            code = code or EXIT_DMS_ERROR
         if self.feeder is not None and self.feeder.problem is not None:
-            code = code or EXIT_OURS
-            self.session.output.problem(
+            code = code or EXIT_DMS_ERROR
+            self.session.output.print_problem(
                 {"detail": f"the command did not get all of its standard input: {self.feeder.problem.detail}"}
             )
-        if found and self.results and not self.results.bring(self.key, found[0]["id"]):
-            code = code or EXIT_OURS
-        self.session.show(answer, lambda out: None)
+        if allocations and self.results and not self.results.download(self.key, allocations[0]["id"]):
+            code = code or EXIT_DMS_ERROR
+        self.session.show(outcome, lambda out: None)
         for text in missing:
-            self.session.output.problem({"detail": f"a part of the output is missing: {text}"})
-        if document["status"] == "Failed" and (exit_code is None or found[0]["reason"] != "exit_code"):
-            self.session.output.problem({"detail": document["reason"] or "failed"})
-            for line in dict.fromkeys(reason_line(reason) for reason in reasons):
+            self.session.output.print_problem({"detail": f"a part of the output is missing: {text}"})
+        if document["status"] == "Failed" and (exit_code is None or allocations[0]["reason"] != "exit_code"):
+            self.session.output.print_problem({"detail": document["reason"] or "failed"})
+            for line in dict.fromkeys(format_reason_line(reason) for reason in reasons):
                 self.session.output.log(f"  - {line}")
         if remove:
-            self._remove(has_output=not missing)
+            self._delete_deployment(has_output=not missing)
         return code
 
-    def _code(self, document: answers.DeploymentDetail, exit_code: int | None) -> int:
+    def _compute_exit_code(self, document: answers.DeploymentDetail, exit_code: int | None) -> int:
         if self.timed_out:
             return EXIT_TIMED_OUT
         if self.interrupts:
@@ -256,14 +258,14 @@ class Watch:
         if exit_code is not None:
             # An executor may report a signal as a negative number.
             return exit_code if 0 <= exit_code <= 255 else 128 + abs(exit_code) % 128
-        return 0 if document["status"] == "Completed" else EXIT_OURS
+        return 0 if document["status"] == "Completed" else EXIT_DMS_ERROR
 
-    def _remove(self, *, has_output: bool) -> None:
-        if not has_output or (self.results is not None and not self.results.settled()):
-            said = (
+    def _delete_deployment(self, *, has_output: bool) -> None:
+        if not has_output or (self.results is not None and not self.results.confirm_saved()):
+            message = (
                 f"the deployment stays, because not all has come back: {DMS} delete {self.key[:8]} deletes it"
             )
-            self.session.output.log(said)
+            self.session.output.log(message)
             return
         try:
             self.session.call("/dms/node/deployment/delete", {"ID": self.key})

@@ -13,14 +13,14 @@ import asyncssh
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.rules import SshCommand, is_locale_variable
-from dmsweb.cli.common.output import clean
+from dmsweb.cli.common.output import replace_control_characters
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.ssh.terminal import Terminal, terminal_for
+from dmsweb.cli.ssh.terminal import RemoteTerminal, open_remote_terminal
 from workers.executors.sessions import SIGNALS
 from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
 
 # OpenSSH's exit code for a fault of its own.
-EXIT_OURS: Final = 255
+EXIT_SSH_ERROR: Final = 255
 SIZE_MAX: Final = 1_000
 BUFFER_BYTES: Final = 1 << 20
 # After these the connection is of no use: the right has ended, or the deployment is gone.
@@ -29,7 +29,7 @@ AGENT_FAILS: Final = b"\0\0\0\1\5"
 
 
 @dataclass(slots=True)
-class Destination:
+class SshDestination:
     """The allocation to which a connection leads. `user` is empty for that of the container."""
 
     session: Session
@@ -38,16 +38,16 @@ class Destination:
     user: str = ""
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
 
-    def request(self, **members: object) -> dict[str, object]:
+    def build_request(self, **fields: object) -> dict[str, object]:
         """Return a request for a terminal there."""
         return {
             "EnsembleID": self.deployment,
             "AllocationName": self.allocation,
             "User": self.user,
-            **members,
+            **fields,
         }
 
-    def begin(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+    def spawn_task(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         """Begin a task that outlives the callback which begins it."""
         task = asyncio.create_task(work)
         self.tasks.add(task)
@@ -55,12 +55,12 @@ class Destination:
         return task
 
 
-class Command(asyncssh.SSHServerSession[bytes]):
+class CommandChannel(asyncssh.SSHServerSession[bytes]):
     """A shell, a command or SFTP."""
 
-    def __init__(self, destination: Destination) -> None:
+    def __init__(self, destination: SshDestination) -> None:
         self._destination = destination
-        self._terminal: Terminal | None = None
+        self._terminal: RemoteTerminal | None = None
         self._running: asyncio.Task[None] | None = None
         self._input: list[bytes] = []
         self._input_ended = False
@@ -71,9 +71,9 @@ class Command(asyncssh.SSHServerSession[bytes]):
     def connection_made(self, chan: asyncssh.SSHServerChannel[bytes]) -> None:
         self._channel = chan
         # asyncssh finds the handler of a request by its name, and has no public way to add one.
-        vars(chan)["_process_eow_at_openssh_dot_com_request"] = self._note_stdout_closed
+        vars(chan)["_process_eow_at_openssh_dot_com_request"] = self._record_stdout_closed
 
-    def _note_stdout_closed(self, packet: object) -> bool:
+    def _record_stdout_closed(self, packet: object) -> bool:
         """Handle OpenSSH's "end of write": the reader of the output has left, as in `ssh HOST yes | head`."""
         self._stdout_closed = True
         return True
@@ -88,7 +88,7 @@ class Command(asyncssh.SSHServerSession[bytes]):
         return subsystem == "sftp"
 
     def session_started(self) -> None:
-        self._running = self._destination.begin(self._run())
+        self._running = self._destination.spawn_task(self._run())
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._running:
@@ -107,11 +107,11 @@ class Command(asyncssh.SSHServerSession[bytes]):
 
     def terminal_size_changed(self, width: int, height: int, pixwidth: int, pixheight: int) -> None:
         if self._terminal:
-            self._destination.begin(self._terminal.say(resize=self._size()))
+            self._destination.spawn_task(self._terminal.send_control(resize=self._get_terminal_size()))
 
     def signal_received(self, signal: str) -> None:
         if self._terminal and signal in SIGNALS:
-            self._destination.begin(self._terminal.say(signal=signal))
+            self._destination.spawn_task(self._terminal.send_control(signal=signal))
 
     def pause_writing(self) -> None:
         self._writable = False
@@ -119,9 +119,9 @@ class Command(asyncssh.SSHServerSession[bytes]):
     def resume_writing(self) -> None:
         self._writable = True
         if self._terminal:
-            self._destination.begin(self._report(self._terminal))
+            self._destination.spawn_task(self._acknowledge_output(self._terminal))
 
-    def _size(self) -> list[int]:
+    def _get_terminal_size(self) -> list[int]:
         columns, rows = self._channel.get_terminal_size()[:2]
         return [min(rows or 24, SIZE_MAX), min(columns or 80, SIZE_MAX)]
 
@@ -131,48 +131,52 @@ class Command(asyncssh.SSHServerSession[bytes]):
             try:
                 async with AsyncExitStack() as stack:
                     terminal = await stack.enter_async_context(
-                        terminal_for(self._destination.session, await self._request(stack))
+                        open_remote_terminal(self._destination.session, await self._build_request(stack))
                     )
-                    output = terminal.output()
+                    output = terminal.iter_output()
                     if channel.get_subsystem():
-                        await _facts(output)
-                    stack.callback(self._destination.begin(self._feed(terminal)).cancel)
-                    await self._show(terminal, output)
+                        await _read_header(output)
+                    stack.callback(self._destination.spawn_task(self._forward_input(terminal)).cancel)
+                    await self._forward_output(terminal, output)
                     channel.exit(terminal.exit_code or 0)
             except Refusal as refusal:
-                channel.write_stderr(f"dms: {clean(refusal.detail_with_hint)}\r\n".encode())
-                channel.exit(EXIT_OURS)
+                channel.write_stderr(
+                    f"dms: {replace_control_characters(refusal.detail_with_hint)}\r\n".encode()
+                )
+                channel.exit(EXIT_SSH_ERROR)
                 if refusal.status in FINAL_STATUSES:
                     channel.get_connection().disconnect(asyncssh.DISC_BY_APPLICATION, refusal.detail)
 
-    async def _request(self, stack: AsyncExitStack) -> dict[str, object]:
+    async def _build_request(self, stack: AsyncExitStack) -> dict[str, object]:
         """Return the request for what the client has asked for. Its agent is offered first, if it wants that."""
         channel, destination = self._channel, self._destination
         if channel.get_subsystem():
-            return destination.request(Files="sftp", Command=["/"])
+            return destination.build_request(Files="sftp", Command=["/"])
         agent, line, term = channel.get_agent_path(), channel.get_command(), channel.get_terminal_type()
         socket = await _offer_agent(destination, agent, stack) if agent else ""
         locale = {
             name: value for name, value in channel.get_environment().items() if is_locale_variable(name)
         }
-        request = destination.request(Command=list(SshCommand(line, socket, locale).argv))
-        rows, columns = self._size()
+        request = destination.build_request(Command=list(SshCommand(line, socket, locale).argv))
+        rows, columns = self._get_terminal_size()
         return (
             request
             if term is None
             else request | {"TTY": True, "Term": term or "dumb", "Rows": rows, "Columns": columns}
         )
 
-    async def _feed(self, terminal: Terminal) -> None:
+    async def _forward_input(self, terminal: RemoteTerminal) -> None:
         while self._input or not self._input_ended:
             await self._has_input.wait()
             self._has_input.clear()
             data, self._input = b"".join(self._input), []
             self._channel.resume_reading()
             await terminal.write(data)
-        await terminal.say(eof=True)
+        await terminal.send_control(eof=True)
 
-    async def _show(self, terminal: Terminal, output: AsyncIterator[tuple[str, bytes]]) -> None:
+    async def _forward_output(
+        self, terminal: RemoteTerminal, output: AsyncIterator[tuple[str, bytes]]
+    ) -> None:
         self._terminal = terminal
         async for stream, data in output:
             if self._stdout_closed and stream == "stdout":
@@ -181,54 +185,56 @@ class Command(asyncssh.SSHServerSession[bytes]):
             self._channel.write(data, asyncssh.EXTENDED_DATA_STDERR if stream == "stderr" else None)
             self._unshown += len(data)
             if self._writable:
-                await self._report(terminal)
+                await self._acknowledge_output(terminal)
 
-    async def _report(self, terminal: Terminal) -> None:
+    async def _acknowledge_output(self, terminal: RemoteTerminal) -> None:
         count, self._unshown = self._unshown, 0
-        await terminal.shown(count)
+        await terminal.acknowledge_output(count)
 
 
-async def _facts(output: AsyncIterator[tuple[str, bytes]]) -> Mapping[str, str]:
+async def _read_header(output: AsyncIterator[tuple[str, bytes]]) -> Mapping[str, str]:
     """Return the first line of work on files. Nothing follows it before the client has asked for something."""
-    said = {"stdout": b"", "stderr": b""}
+    buffers = {"stdout": b"", "stderr": b""}
     async for stream, data in output:
-        said[stream] += data
-        if said["stdout"].endswith(b"\n"):
+        buffers[stream] += data
+        if buffers["stdout"].endswith(b"\n"):
             break
     else:
         raise Refusal(
-            "exec_failed", said["stderr"].decode(errors="replace")[-300:] or "the node gave no answer"
+            "exec_failed", buffers["stderr"].decode(errors="replace")[-300:] or "the node gave no answer"
         )
-    match json.loads(said["stdout"]):
+    match json.loads(buffers["stdout"]):
         case {"error": {"code": str(code), "detail": str(detail)}}:
             raise Refusal(code, detail)
         case facts:
             return dict(facts)
 
 
-async def _offer_agent(destination: Destination, agent: str, stack: AsyncExitStack) -> str:
+async def _offer_agent(destination: SshDestination, agent: str, stack: AsyncExitStack) -> str:
     """Offer the agent at this local path in the container, and return the path of its socket there."""
-    request = destination.request(Files="agent", Command=["/"])
-    terminal = await stack.enter_async_context(terminal_for(destination.session, request))
-    output = terminal.output()
-    socket = (await _facts(output))["socket"]
-    stack.callback(destination.begin(_serve_agent(terminal, output, agent)).cancel)
-    stack.push_async_callback(terminal.say, eof=True)
+    request = destination.build_request(Files="agent", Command=["/"])
+    terminal = await stack.enter_async_context(open_remote_terminal(destination.session, request))
+    output = terminal.iter_output()
+    socket = (await _read_header(output))["socket"]
+    stack.callback(destination.spawn_task(_serve_agent(terminal, output, agent)).cancel)
+    stack.push_async_callback(terminal.send_control, eof=True)
     return socket
 
 
-async def _serve_agent(terminal: Terminal, output: AsyncIterator[tuple[str, bytes]], agent: str) -> None:
+async def _serve_agent(
+    terminal: RemoteTerminal, output: AsyncIterator[tuple[str, bytes]], agent: str
+) -> None:
     held = b""
     with suppress(Refusal):  # the command's own terminal ends for the same reason, and says it
         async for stream, data in output:
-            await terminal.shown(len(data))
+            await terminal.acknowledge_output(len(data))
             held += data if stream == "stdout" else b""
             if len(held) >= 4 + int.from_bytes(held[:4], "big"):
                 request, held = held, b""
-                await terminal.write(await _ask_agent(agent, request))
+                await terminal.write(await _query_agent(agent, request))
 
 
-async def _ask_agent(path: str, request: bytes) -> bytes:
+async def _query_agent(path: str, request: bytes) -> bytes:
     with suppress(OSError, asyncio.IncompleteReadError):
         reader, writer = await asyncio.open_unix_connection(path)
         try:
@@ -240,10 +246,10 @@ async def _ask_agent(path: str, request: bytes) -> bytes:
     return AGENT_FAILS
 
 
-class Forwarded(asyncssh.SSHTCPSession[bytes]):
+class ForwardedChannel(asyncssh.SSHTCPSession[bytes]):
     """A connection of `-L` or `-D`, whose other end is open already. A channel is a transport, as asyncio has them."""
 
-    def __init__(self, destination: Destination, remote: StreamPair) -> None:
+    def __init__(self, destination: SshDestination, remote: StreamPair) -> None:
         self._destination, self._remote, self._protocol = destination, remote, StreamPairProtocol()
 
     def connection_made(self, chan: asyncssh.SSHTCPChannel[bytes]) -> None:
@@ -252,7 +258,7 @@ class Forwarded(asyncssh.SSHTCPSession[bytes]):
         self._local = self._protocol.build_streams(transport)
 
     def session_started(self) -> None:
-        self._destination.begin(splice(self._local, self._remote))
+        self._destination.spawn_task(splice(self._local, self._remote))
 
     def data_received(self, data: bytes, datatype: int | None) -> None:
         self._protocol.data_received(data)

@@ -24,20 +24,20 @@ BEGIN, END = "# BEGIN dms ssh-config", "# END dms ssh-config"
 BLOCK: Final = re.compile(rf"^{BEGIN}\n.*?^{END}\n?", re.MULTILINE | re.DOTALL)
 
 
-def settings(session: Session, folder: Path) -> dict[str, str]:
+def build_ssh_options(session: Session, folder: Path) -> dict[str, str]:
     """Return the options of `ssh` that all deployments share, but for the words at the end of `ProxyCommand`."""
     program = [sys.executable, "-P", "-m", "dmsweb"] if INSTALLED else [str(ROOT / "dms")]
-    words = [*program, "ssh", "--home", str(session.home.root), "--stdio", str(folder / HOST_KEY)]
-    known = str(folder / KNOWN_HOSTS)
-    if not all(word.isprintable() for word in words) or not {'"', "\\", "$"}.isdisjoint(known):
+    argv = [*program, "ssh", "--home", str(session.home.root), "--stdio", str(folder / HOST_KEY)]
+    known_hosts = str(folder / KNOWN_HOSTS)
+    if not all(word.isprintable() for word in argv) or not {'"', "\\", "$"}.isdisjoint(known_hosts):
         raise Refusal(
-            "invalid_request", f"ssh cannot be told one of these paths: {words!r}", hint="use other folders"
+            "invalid_request", f"ssh cannot be told one of these paths: {argv!r}", hint="use other folders"
         )
     return {
-        "ProxyCommand": literal(shlex.join(words)),
+        "ProxyCommand": escape_ssh_tokens(shlex.join(argv)),
         "User": DEFAULT_USER,
         "HostKeyAlias": ALIAS,
-        "UserKnownHostsFile": f'"{literal(known)}"',
+        "UserKnownHostsFile": f'"{escape_ssh_tokens(known_hosts)}"',
         "StrictHostKeyChecking": "yes",
         "UpdateHostKeys": "no",
         "ForwardAgent": "no",
@@ -45,12 +45,12 @@ def settings(session: Session, folder: Path) -> dict[str, str]:
     }
 
 
-def literal(text: str) -> str:
+def escape_ssh_tokens(text: str) -> str:
     """Return a text in which `ssh` replaces nothing."""
     return text.replace("%", "%%")
 
 
-def block(options: dict[str, str]) -> str:
+def format_config_block(options: dict[str, str]) -> str:
     """Return the block for the top of a configuration, where it wins over later lines."""
     # `ssh` puts the name into a command of the shell, and a Git submodule can choose it. Only a quote could harm there.
     hosts = f"""Host *{SSH_SUFFIX} "!*'*" """.strip()
@@ -61,17 +61,17 @@ def block(options: dict[str, str]) -> str:
     )
 
 
-def block_set(file: Path, new: str) -> bool:
+def write_config_block(file: Path, new: str) -> bool:
     """Put a block into a configuration, or take it out for an empty one. Return whether the file has changed."""
     file = file.resolve()  # it may be a link into a repository of settings
     before = os.fsdecode(file.read_bytes()) if file.exists() else ""
     after = BLOCK.sub(lambda _: new, before) if BLOCK.search(before) else new + before
     if after != before:
-        _write(file, os.fsencode(after), file.stat().st_mode & 0o777 if file.exists() else 0o600)
+        _write_atomically(file, os.fsencode(after), file.stat().st_mode & 0o777 if file.exists() else 0o600)
     return after != before
 
 
-def host_key_make(folder: Path) -> None:
+def ensure_host_key(folder: Path) -> None:
     """Make the host key unless it exists, and let `ssh` know it."""
     from cryptography.hazmat.primitives import serialization as forms
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -81,11 +81,11 @@ def host_key_make(folder: Path) -> None:
     key = Ed25519PrivateKey.generate()
     public = key.public_key().public_bytes(forms.Encoding.OpenSSH, forms.PublicFormat.OpenSSH)
     private = key.private_bytes(forms.Encoding.PEM, forms.PrivateFormat.OpenSSH, forms.NoEncryption())
-    _write(folder / HOST_KEY, private)
-    _write(folder / KNOWN_HOSTS, b"%s %s\n" % (ALIAS.encode(), public))
+    _write_atomically(folder / HOST_KEY, private)
+    _write_atomically(folder / KNOWN_HOSTS, b"%s %s\n" % (ALIAS.encode(), public))
 
 
-def _write(file: Path, data: bytes, mode: int = 0o600) -> None:
+def _write_atomically(file: Path, data: bytes, mode: int = 0o600) -> None:
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     new = file.with_name(f".{file.name}.{os.getpid()}")
     with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as written:

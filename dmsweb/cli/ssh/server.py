@@ -16,8 +16,8 @@ from typing import Final
 import asyncssh
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.port.forward import Target
-from dmsweb.cli.ssh.channels import FINAL_STATUSES, Command, Destination, Forwarded
+from dmsweb.cli.port.forward import ForwardTarget
+from dmsweb.cli.ssh.channels import FINAL_STATUSES, CommandChannel, ForwardedChannel, SshDestination
 from dmsweb.cli.ssh.config import DEFAULT_USER
 
 CHUNK_BYTES: Final = 1 << 18
@@ -28,12 +28,12 @@ VERSION: Final = "OpenSSH_compatible dms"
 END_S: Final = 5.0
 
 
-class Server(asyncssh.SSHServer):
+class ProxySshServer(asyncssh.SSHServer):
     """Decides about the requests of the client. It refuses what it does not know, such as `-R`."""
 
-    def __init__(self, destination: Destination) -> None:
+    def __init__(self, destination: SshDestination) -> None:
         self._destination = destination
-        self._targets: dict[tuple[str, int], Target] = {}
+        self._targets: dict[tuple[str, int], ForwardTarget] = {}
 
     def connection_made(self, conn: asyncssh.SSHServerConnection) -> None:
         self._connection = conn
@@ -42,23 +42,23 @@ class Server(asyncssh.SSHServer):
         self._destination.user = "" if username == DEFAULT_USER else username
         return False
 
-    def session_requested(self) -> Command:
-        return Command(self._destination)
+    def session_requested(self) -> CommandChannel:
+        return CommandChannel(self._destination)
 
     async def connection_requested(
         self, dest_host: str, dest_port: int, orig_host: str, orig_port: int
-    ) -> Forwarded:
+    ) -> ForwardedChannel:
         to = self._destination
-        new = Target(to.session, to.deployment, to.allocation, dest_port, dest_host)
+        new = ForwardTarget(to.session, to.deployment, to.allocation, dest_port, dest_host)
         try:
-            return Forwarded(to, await self._targets.setdefault((dest_host, dest_port), new).connect())
+            return ForwardedChannel(to, await self._targets.setdefault((dest_host, dest_port), new).connect())
         except Refusal as refusal:
             if refusal.status in FINAL_STATUSES:
                 self._connection.disconnect(asyncssh.DISC_BY_APPLICATION, refusal.detail)
             raise asyncssh.ChannelOpenError(asyncssh.OPEN_CONNECT_FAILED, refusal.detail) from None
 
 
-async def serve(destination: Destination, host_key: Path) -> None:
+async def serve_ssh_on_stdio(destination: SshDestination, host_key: Path) -> None:
     """Serve the client until it leaves."""
     ours, theirs = socket.socketpair()
     for work in (_read_input, _write_output):
@@ -66,7 +66,7 @@ async def serve(destination: Destination, host_key: Path) -> None:
     with suppress(asyncssh.Error, ConnectionError):  # the client says what has gone wrong
         connection = await asyncssh.run_server(
             ours,
-            server_factory=lambda: Server(destination),
+            server_factory=lambda: ProxySshServer(destination),
             server_host_keys=[host_key],
             server_version=VERSION,
             encoding=None,

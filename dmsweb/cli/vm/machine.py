@@ -12,31 +12,31 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.text.shorthand import ShorthandError
 from deployments.spec.ensemble.workload.files import is_http_url
 from deployments.spec.ensemble.workload.virtual_machine import FULL_NAME
-from dmsweb.cli.accounts.price import agreed, call_agreed
+from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.options import Finite
-from dmsweb.cli.common.output import Output, moment
-from dmsweb.cli.common.reading import read_text
-from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.common.simple import Cells, lists, says
-from dmsweb.cli.deployment.waiting import wait_for
-from dmsweb.cli.files.upload import upload
-from dmsweb.cli.run.single import port
-from dmsweb.cli.vm.image import demand_checksum, image
+from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
+from dmsweb.cli.common.options import FiniteNumber
+from dmsweb.cli.common.output import Output, format_timestamp
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.cli.common.text_files import read_text
+from dmsweb.cli.deployment.waiting import wait_for_deployment
+from dmsweb.cli.files.upload import upload_path
+from dmsweb.cli.run.single_task import parse_port_option
+from dmsweb.cli.vm.image import image, require_image_checksum
 from node.pages.rules.states import get_state_label
 
-vm = verbs("vm", help="Start, list and stop virtual machines, and keep images for them.")
+vm = create_command_group("vm", help="Start, list and stop virtual machines, and keep images for them.")
 vm.add_command(image)
 
 
-@verb(
+@cli_command(
     "start",
     help="Start a virtual machine from a disk image: the name of one on the site, a file, or a web address.",
     group=vm,
 )
 @click.argument("source", metavar="IMAGE")
 @click.option("--name", default="vm", show_default=True, help="Its name, a valid host name.")
-@click.option("--cpu", type=Finite(), default=1, show_default=True, help="Number of cores.")
+@click.option("--cpu", type=FiniteNumber(), default=1, show_default=True, help="Number of cores.")
 @click.option("--ram", default="2GiB", show_default=True, help="Memory; a bare number is GiB.")
 @click.option("--disk", default="10GiB", show_default=True, help="Disk; a bare number is GiB.")
 @click.option(
@@ -66,7 +66,7 @@ vm.add_command(image)
     "--checksum", default="", metavar="SUM", help="Checksum of an image from the web: sha256:.. or sha512:.."
 )
 @click.option("--detach", "-d", is_flag=True, help="Do not wait until it runs.")
-@agreed
+@accept_price_option
 def start(
     session: Session,
     source: str,
@@ -81,80 +81,88 @@ def start(
     detach: bool,
     yes: bool,
 ) -> None:
-    params: dict[str, Any] = {"image": _image(session, source, checksum)}
+    params: dict[str, Any] = {"image": _resolve_image(session, source, checksum)}
     if checksum:
         params["checksum"] = checksum
-    found = keys or tuple(sorted(Path.home().glob(".ssh/id_*.pub")))
-    if found:
-        params["ssh_keys"] = [read_text(key).strip() for key in found]
+    key_files = keys or tuple(sorted(Path.home().glob(".ssh/id_*.pub")))
+    if key_files:
+        params["ssh_keys"] = [read_text(key).strip() for key in key_files]
     if user_data is not None:
         params["user_data"] = read_text(user_data)
-    asked = {
+    execution = {
         "JobID": name,
         "EngineSpec": {"type": "vm", "params": params},
         "Resources": {"cpu": {"cores": cpu}, "ram": {"size": ram}, "disk": {"size": disk}},
-        "PortsToBind": [_port(text) for text in ports or ("22",)],
+        "PortsToBind": [_parse_port_binding(text) for text in ports or ("22",)],
     }
-    answer = call_agreed(session, "/dms/node/vm/start/custom", {"Execution": asked}, yes=yes)
+    response = call_with_price_confirmation(
+        session, "/dms/node/vm/start/custom", {"Execution": execution}, yes=yes
+    )
     if detach:
-        session.show(answer, f"{name} starts; {DMS} show {name} shows how far it is")
+        session.show(response, f"{name} starts; {DMS} show {name} shows how far it is")
         return
-    document = wait_for(session, answer["EnsembleID"], WAIT_S)
+    document = wait_for_deployment(session, response["EnsembleID"], WAIT_S)
     if document["status"] != "Running":
         hint = f"{DMS} show {name} has the details"
         raise Refusal(
             "not_started", f"{name}: {document['reason'] or get_state_label(document['status'])}", hint=hint
         )
-    (row,) = session.get("/allocations/", deployment=answer["EnsembleID"])["items"]
+    (row,) = session.get("/allocations/", deployment=response["EnsembleID"])["items"]
 
-    def people(out: Output) -> None:
-        out.line(f"{name} boots; {DMS} exec {name} opens its console")
-        for one in row["ports"]:
-            out.line(f"its port {one['private']} is port {one['public']} of {row['node']}")
-        if not found:
-            out.line("nobody can log in through SSH: there was no public key in ~/.ssh, and no --ssh-key")
+    def render(out: Output) -> None:
+        out.print_line(f"{name} boots; {DMS} exec {name} opens its console")
+        for mapping in row["ports"]:
+            out.print_line(f"its port {mapping['private']} is port {mapping['public']} of {row['node']}")
+        if not key_files:
+            out.print_line(
+                "nobody can log in through SSH: there was no public key in ~/.ssh, and no --ssh-key"
+            )
 
-    session.show(answer | {"ports": row["ports"]}, people)
+    session.show(response | {"ports": row["ports"]}, render)
 
 
 WAIT_S = 600.0
 
 
-def _image(session: Session, source: str, checksum: str) -> str:
+def _resolve_image(session: Session, source: str, checksum: str) -> str:
     """Return the image as the execution names it. Upload a file."""
     if is_http_url(source):
-        demand_checksum(checksum)
+        require_image_checksum(checksum)
     elif Path(source).is_file():
-        return upload(session, Path(source).resolve(), source).digest
+        return upload_path(session, Path(source).resolve(), source).digest
     elif "/" in source and not FULL_NAME.fullmatch(source):
         raise Refusal("file_unreadable", f"there is no file {source}")
     return source
 
 
-def _port(text: str) -> dict[str, int]:
+def _parse_port_binding(text: str) -> dict[str, int]:
     try:
-        found = port(text)
-    except ShorthandError as fault:
-        raise click.UsageError(str(fault)) from None
-    if found.get("protocol") == "udp":
+        mapping = parse_port_option(text)
+    except ShorthandError as error:
+        raise click.UsageError(str(error)) from None
+    if mapping.get("protocol") == "udp":
         raise click.UsageError(f"--port {text}: only TCP ports; an ensemble can publish UDP, too")
-    return {"HostPort": int(str(found["public"])), "ExecutorPort": int(str(found["private"]))}
+    return {"HostPort": int(str(mapping["public"])), "ExecutorPort": int(str(mapping["private"]))}
 
 
-@verb("list", help="List the virtual machines on the node, also those of ensembles.", group=vm)
-@lists("/dms/node/vm/list", "VMS", empty=f"no virtual machines; {DMS} vm start IMAGE starts one")
+@cli_command("list", help="List the virtual machines on the node, also those of ensembles.", group=vm)
+@call_and_print_table(
+    "/dms/node/vm/list", "VMS", empty=f"no virtual machines; {DMS} vm start IMAGE starts one"
+)
 def listing(item: answers.ContainerItem) -> Cells:
     return {
         "deployment": item["Deployment"],
         "name": item["Name"],
         "state": get_state_label(item["State"]),
-        "since": moment(item["Since"]) if item.get("Since") else "-",
-        "ports": ", ".join(f"{one['public']}:{one['private']}" for one in item["Ports"]) or "-",
+        "since": format_timestamp(item["Since"]) if item.get("Since") else "-",
+        "ports": ", ".join(f"{mapping['public']}:{mapping['private']}" for mapping in item["Ports"]) or "-",
     }
 
 
-@verb("stop", help="Press the power button, and cut the power if the system does not end in time.", group=vm)
+@cli_command(
+    "stop", help="Press the power button, and cut the power if the system does not end in time.", group=vm
+)
 @click.argument("name")
-@says("/dms/node/vm/stop", ExecutionID="name")
+@call_and_print("/dms/node/vm/stop", ExecutionID="name")
 def stop(name: str) -> str:
     return f"{name} shuts down"

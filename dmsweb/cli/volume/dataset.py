@@ -12,12 +12,12 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.progress import Progress
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.common.simple import Cells, lists
-from dmsweb.cli.deployment.image import size
-from dmsweb.cli.deployment.volume import named, volume, which
-from dmsweb.cli.deployment.waiting import rest
+from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
+from dmsweb.cli.common.progress import TransferProgress
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.image import format_mebibytes
+from dmsweb.cli.deployment.volume import build_volume_selector, volume, volume_selector_options
+from dmsweb.cli.deployment.waiting import sleep_before_next_poll
 
 LIST: Final = "/dms/node/volume/list/datasets"
 
@@ -34,7 +34,7 @@ def audience_options(command: Callable[..., None]) -> Callable[..., None]:
         help="Whether it may go to machines of other sites, whose owners can read it; at first it may not.",
     )
     @wraps(command)
-    def gathered(
+    def wrapper(
         *args: object,
         team: str | None,
         site: bool,
@@ -49,21 +49,21 @@ def audience_options(command: Callable[..., None]) -> Callable[..., None]:
             *args, audience=who | ({} if lent_machines is None else {"LentMachines": lent_machines}), **others
         )
 
-    return gathered
+    return wrapper
 
 
-def _audience(item: answers.DatasetItem) -> str:
+def _describe_audience(item: answers.DatasetItem) -> str:
     whom = "everybody here" if item["Site"] else item["Team"] or "its owner"
     return whom + (", also on lent machines" if item["LentMachines"] else "")
 
 
-@verb(
+@cli_command(
     "publish",
     help="Publish the files of a volume as the next version of a dataset, which many mount read-only on any machine: "
     f"{DMS} run --dataset NAME:/data.",
     group=volume,
 )
-@which
+@volume_selector_options
 @click.option(
     "--as", "new_name", default="", metavar="NAME", help="The name of the dataset; default: the volume's."
 )
@@ -82,11 +82,11 @@ def publish(
     audience: dict[str, object],
 ) -> None:
     """Invoke /dms/node/volume/dataset/publish, then read its progress from the list."""
-    request = named(name, number, Node=node, Owner=owner, As=new_name) | audience
-    item, began = session.call("/dms/node/volume/dataset/publish", request), time.monotonic()
-    with Progress(session.output, "publishing") as progress:
+    request = build_volume_selector(name, number, Node=node, Owner=owner, As=new_name) | audience
+    item, started_at = session.call("/dms/node/volume/dataset/publish", request), time.monotonic()
+    with TransferProgress(session.output, "publishing") as progress:
         while wait and item["State"] == "publishing":
-            rest(began)
+            sleep_before_next_poll(started_at)
             (item,) = session.call(LIST, {"ID": item["ID"]})["Datasets"]
             progress.add(item["SizeBytes"] - progress.done)
     version = f"{item['Name']}@{item['Version']}"
@@ -94,12 +94,12 @@ def publish(
         raise Refusal("not_published", f"{version} is not published: {item['Note']}", status=409)
     if item["Note"]:
         session.output.log(item["Note"])
-    said = f"({size(item['SizeBytes'])}) is published" if wait else "is being published"
-    session.show(item, f"{version} {said} for {_audience(item)}")
+    status = f"({format_mebibytes(item['SizeBytes'])}) is published" if wait else "is being published"
+    session.show(item, f"{version} {status} for {_describe_audience(item)}")
 
 
-@verb("datasets", help="List the datasets that you may mount, with their versions.", group=volume)
-@lists(
+@cli_command("datasets", help="List the datasets that you may mount, with their versions.", group=volume)
+@call_and_print_table(
     "/dms/node/volume/list/datasets",
     "Datasets",
     paged=True,
@@ -108,25 +108,25 @@ def publish(
 def datasets(item: answers.DatasetItem) -> Cells:
     return {
         "dataset": f"{item['Name']}@{item['Version']}",
-        "size": size(item["SizeBytes"]),
+        "size": format_mebibytes(item["SizeBytes"]),
         "owner": item["OwnerName"],
-        "for": _audience(item),
+        "for": _describe_audience(item),
         "copies on": ", ".join(item["Copies"]) or "-",
         "note": ": ".join(filter(None, ("" if item["State"] == "ready" else item["State"], item["Note"]))),
     }
 
 
-@verb(
+@cli_command(
     "audience", help="Change who may mount a dataset, and on whose machines. What runs goes on.", group=volume
 )
 @click.argument("name")
 @audience_options
 def audience_set(session: Session, name: str, audience: dict[str, object]) -> None:
     item = session.call("/dms/node/volume/dataset/audience", {"Name": name, **audience})
-    session.show(item, f"{item['Name']} is for {_audience(item)}")
+    session.show(item, f"{item['Name']} is for {_describe_audience(item)}")
 
 
-@verb(
+@cli_command(
     "withdraw",
     help="Withdraw a dataset, or NAME@VERSION. Nothing new mounts it, and its files go once nothing runs with them.",
     group=volume,

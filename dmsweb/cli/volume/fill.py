@@ -10,16 +10,16 @@ from urllib.parse import urlsplit
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.accounts.consent import machines, own_machines_option
-from dmsweb.cli.accounts.price import agreed, call_agreed
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.volume import named, volume
-from dmsweb.cli.volume.sync import existing_or_new, on_machine
+from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
+from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.volume import build_volume_selector, volume
+from dmsweb.cli.volume.sync import get_or_create_volume, volume_node_option
 
 MOUNTED: Final = "/volume"
 
 
-@verb(
+@cli_command(
     "fill",
     help="Download into a volume, on its machine: a file from https://, objects from s3://BUCKET/PREFIX, or a model or "
     "data set from hf://[datasets/]OWNER/NAME[@REVISION]. It is a task with a log. "
@@ -48,9 +48,9 @@ MOUNTED: Final = "/volume"
 )
 @click.option("--env", "-e", multiple=True, metavar="NAME[=VALUE]", help="A variable, such as HTTPS_PROXY.")
 @click.option("--detach", "-d", is_flag=True, help="Print the id and return; the task goes on.")
-@on_machine
+@volume_node_option
 @own_machines_option
-@agreed
+@accept_price_option
 def fill(
     session: Session,
     name: str,
@@ -68,9 +68,9 @@ def fill(
 ) -> None:
     """Deploy the task, print its log, and exit with its exit code."""
     from deployments.storage.image.rules import FETCH  # they load the model of ensembles
-    from dmsweb.cli.run.run import literal
-    from dmsweb.cli.run.single import ALLOCATION, NODE, Single, variables
-    from dmsweb.cli.run.watch import Watch
+    from dmsweb.cli.run.run import dump_escaped_ensemble
+    from dmsweb.cli.run.single_task import ALLOCATION, NODE, SingleTask, resolve_env_options
+    from dmsweb.cli.run.watch import RunWatcher
 
     if urlsplit(source).scheme not in ("https", "http", "s3", "hf"):
         raise click.UsageError(
@@ -81,29 +81,37 @@ def fill(
     name, _, path = name.partition(":")
     if posixpath.normpath(path.lstrip("/")).partition("/")[0] == "..":
         raise click.UsageError(f"{path} leads out of the volume; name a folder in it, such as {name}:/raw")
-    options = [*([f"--endpoint={endpoint}"] if endpoint else []), *(f"--include={one}" for one in include)]
+    options = [
+        *([f"--endpoint={endpoint}"] if endpoint else []),
+        *(f"--include={pattern}" for pattern in include),
+    ]
     if overwrite:
         env = (*env, "FETCH_OVERWRITE=1")  # the program of release 0.4 would refuse an unknown option
-    ensemble = Single(
+    ensemble = SingleTask(
         executor="docker",
         image=FETCH,
         command=["fetch", source, f"{MOUNTED}/{path.lstrip('/')}", *options],
         cpu=0.25,
         ram="1GiB",
         disk="256MiB",
-        environment=[*variables(env, (), os.environ), *[f"FETCH_SECRET=${{secret:{secret}}}"] * bool(secret)],
+        environment=[
+            *resolve_env_options(env, (), os.environ),
+            *[f"FETCH_SECRET=${{secret:{secret}}}"] * bool(secret),
+        ],
         volumes=[f"{name}:{MOUNTED}"],
         name=f"fill-{name}"[:60],
-    ).ensemble()
+    ).build_ensemble()
     ensemble["allocations"][ALLOCATION]["resources"]["disk"]["limit"] = (
         "offer"  # nobody knows the size before
     )
     ensemble |= {} if no_firewall else {"egress": "internet"}
     if node:
-        ensemble["nodes"][NODE]["peer"] = existing_or_new(session, named(name, None, Node=node))["Peer"]
-    request = {"Ensemble": literal(ensemble), **machines(own=own_machines)}
-    key = call_agreed(session, "/dms/node/deployment/new", request, yes=yes)["EnsembleID"]
+        ensemble["nodes"][NODE]["peer"] = get_or_create_volume(
+            session, build_volume_selector(name, None, Node=node)
+        )["Peer"]
+    request = {"Ensemble": dump_escaped_ensemble(ensemble), **build_machines_field(own=own_machines)}
+    key = call_with_price_confirmation(session, "/dms/node/deployment/new", request, yes=yes)["EnsembleID"]
     if detach:
         session.show({"id": key}, f"{key}\n{DMS} logs -f {key[:8]} follows it")
         return
-    session.exit(Watch(session, key, None, None, None, tty=False).to_the_end(False))
+    session.exit(RunWatcher(session, key, None, None, None, tty=False).follow_until_exit(False))

@@ -10,7 +10,7 @@ import click
 
 from deployments.spec.formats.ignore import DMSIGNORE, IgnorePatterns, IgnoreRules
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.files.ignore import files_of
+from dmsweb.cli.files.ignore import make_ignore_file_reader
 from workers.storage.browse.tree import LINKS_MAX, format_file_name
 from workers.storage.transfer.exclusions import Exclusions
 from workers.storage.transfer.listing import VolumeEntry
@@ -25,7 +25,11 @@ def read_exclusions(
     """
     options = [_parse_exclude(pattern) for pattern in patterns]
     ignore_file = []
-    if (uploads or delete) and not no_ignore and (content := files_of(folder)(DMSIGNORE)) is not None:
+    if (
+        (uploads or delete)
+        and not no_ignore
+        and (content := make_ignore_file_reader(folder)(DMSIGNORE)) is not None
+    ):
         ignore_file.append(IgnorePatterns(content, DMSIGNORE))
         effect = "skipping" if uploads else "not deleting"
         output.log(f"{effect} what {folder / DMSIGNORE} names; --no-ignore turns that off")

@@ -17,17 +17,17 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.patience import patiently
-from dmsweb.cli.common.progress import Progress
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.common.simple import says
-from dmsweb.cli.deployment.image import size
-from dmsweb.cli.deployment.volume import named, volume
-from dmsweb.cli.files.ignore import warn_of_private
+from dmsweb.cli.common.behavior_commands import call_and_print
+from dmsweb.cli.common.progress import TransferProgress
+from dmsweb.cli.common.retry import retry_while_unreachable
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.image import format_mebibytes
+from dmsweb.cli.deployment.volume import build_volume_selector, volume
+from dmsweb.cli.files.ignore import warn_about_private_files
 from workers.storage.browse.tree import FileOperationError, format_file_name
 
 if TYPE_CHECKING:
-    from dmsweb.cli.files.work import Work
+    from dmsweb.cli.files.file_operation import RemoteFileOperation
     from workers.storage.transfer.endpoint import TransferEndpoint
     from workers.storage.transfer.exclusions import Exclusions
     from workers.storage.transfer.sync import SyncPass
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 CREATE: Final = "/dms/node/volume/create"
 FILES: Final = "/dms/node/volume/files"
 LINKS_SHOWN: Final = 10
-on_machine = click.option(
+volume_node_option = click.option(
     "--node",
     default="",
     metavar="MACHINE",
@@ -43,16 +43,18 @@ on_machine = click.option(
 )
 
 
-@verb("create", help="Create an empty volume. Deployments that mount it run on its machine.", group=volume)
+@cli_command(
+    "create", help="Create an empty volume. Deployments that mount it run on its machine.", group=volume
+)
 @click.argument("name")
-@on_machine
-@says("/dms/node/volume/create", Name="name", Node="node")
+@volume_node_option
+@call_and_print("/dms/node/volume/create", Name="name", Node="node")
 def create(answer: answers.VolumeItem) -> str:
     return f"{answer['Name']} is on {answer['Node']}; {DMS} volume sync FOLDER {answer['Name']} fills it"
 
 
 @dataclass(frozen=True, slots=True)
-class Sides:
+class SyncEndpoints:
     """A folder of this computer, and `NAME[:/PATH]` of a volume."""
 
     folder: Path
@@ -61,7 +63,7 @@ class Sides:
     uploads: bool
 
     @classmethod
-    def parse(cls, source: str, target: str) -> Sides:
+    def parse(cls, source: str, target: str) -> SyncEndpoints:
         """Read the two words. The target is a volume unless it looks like a path, so that no guess deletes files."""
         uploads = not target.startswith((".", "/"))
         folder, (name, _, path) = (
@@ -75,7 +77,7 @@ class Sides:
         return cls(Path(folder).absolute(), name, path or "/", uploads)
 
 
-class Options(TypedDict):
+class SyncOptions(TypedDict):
     """The arguments that a sync and its dry run share."""
 
     delete: bool
@@ -84,7 +86,7 @@ class Options(TypedDict):
     exclusions: Exclusions
 
 
-@verb(
+@cli_command(
     "sync",
     help="Bring the files of a folder into a volume: FOLDER NAME, or back: NAME ./FOLDER. Only what differs travels, "
     "so the same command goes on after a break. NAME:/PATH is a folder in the volume. A missing volume is created.",
@@ -108,7 +110,7 @@ class Options(TypedDict):
 @click.option("--no-ignore", is_flag=True, help="Disregard the folder's .dmsignore.")
 @click.option("--checksum", is_flag=True, help="Also compare the content of files with equal size and time.")
 @click.option("--dry-run", is_flag=True, help="List what would change, and change nothing.")
-@on_machine
+@volume_node_option
 def sync(
     session: Session,
     source: str,
@@ -124,42 +126,52 @@ def sync(
     """Run one pass. Exit with 1 if something was left out, or changed while it was read."""
     from dmsweb.cli.volume.selection import read_exclusions
 
-    sides, ids = Sides.parse(source, target), re.fullmatch(r"([0-9]{1,9})(?::([0-9]{1,9}))?", chown)
-    if chown and not (ids and sides.uploads):
+    endpoints, ids = (
+        SyncEndpoints.parse(source, target),
+        re.fullmatch(r"([0-9]{1,9})(?::([0-9]{1,9}))?", chown),
+    )
+    if chown and not (ids and endpoints.uploads):
         raise click.UsageError("--chown takes numbers, such as 1000:100, and is for the way into a volume")
     owner = (int(ids[1]), int(ids[2] or ids[1])) if ids else None
     exclusions = read_exclusions(
-        session.output, sides.folder, exclude, uploads=sides.uploads, delete=delete, no_ignore=no_ignore
+        session.output,
+        endpoints.folder,
+        exclude,
+        uploads=endpoints.uploads,
+        delete=delete,
+        no_ignore=no_ignore,
     )
-    options = Options(delete=delete, owner=owner, checksum=checksum, exclusions=exclusions)
-    chosen = named(sides.name, None, Node=node)
-    if sides.uploads and not no_ignore:
-        warn_of_private(
-            session.output, sides.folder, f"the folder {source}", exclusions.skipped, dockerignore=False
+    options = SyncOptions(delete=delete, owner=owner, checksum=checksum, exclusions=exclusions)
+    selector = build_volume_selector(endpoints.name, None, Node=node)
+    if endpoints.uploads and not no_ignore:
+        warn_about_private_files(
+            session.output, endpoints.folder, f"the folder {source}", exclusions.skipped, dockerignore=False
         )
     sent: list[int] = []
     try:
         if dry_run:
-            _show_dry_run(session, sides, chosen, options)
+            _show_dry_run(session, endpoints, selector, options)
             return
-        if sides.uploads:
-            chosen = named(sides.name, existing_or_new(session, chosen)["ID"])
-        done = patiently(partial(_pass, session, sides, chosen, sent.append, options), lambda: sum(sent))
-    except FileOperationError as fault:
-        raise Refusal(fault.code, str(fault)) from None
-    except OSError as fault:
+        if endpoints.uploads:
+            selector = build_volume_selector(endpoints.name, get_or_create_volume(session, selector)["ID"])
+        done = retry_while_unreachable(
+            partial(_run_sync_pass, session, endpoints, selector, sent.append, options), lambda: sum(sent)
+        )
+    except FileOperationError as error:
+        raise Refusal(error.code, str(error)) from None
+    except OSError as error:
         raise Refusal(
-            "sync_failed", f"{os.fsdecode(fault.filename or sides.folder)}: {fault.strerror}"
+            "sync_failed", f"{os.fsdecode(error.filename or endpoints.folder)}: {error.strerror}"
         ) from None
     tally = done.stats
     left_out = _report_left_out(session, done)
-    broken_links = _report_links(session, sides, done, exclusions)
+    broken_links = _report_links(session, endpoints, done, exclusions)
     if tally.unsteady:
         session.output.log("some files changed while they were read; the same command brings them again")
     document = {"bytes": tally.total_bytes, "sent_bytes": tally.sent_bytes, "deleted": done.deleted}
     deleted = f", {done.deleted:,} deleted" if delete else ""
-    said = f"{target} has the {size(tally.total_bytes)} of {source}; {size(tally.sent_bytes)} sent{deleted}"
-    session.show(document | {"left_out": left_out, "broken_links": broken_links}, said)
+    message = f"{target} has the {format_mebibytes(tally.total_bytes)} of {source}; {format_mebibytes(tally.sent_bytes)} sent{deleted}"
+    session.show(document | {"left_out": left_out, "broken_links": broken_links}, message)
     session.exit(int(tally.unsteady or bool(left_out)))
 
 
@@ -170,45 +182,49 @@ def _report_left_out(session: Session, run: SyncPass) -> list[str]:
     return left_out
 
 
-def _report_links(session: Session, sides: Sides, run: SyncPass, exclusions: Exclusions) -> list[str]:
+def _report_links(
+    session: Session, endpoints: SyncEndpoints, run: SyncPass, exclusions: Exclusions
+) -> list[str]:
     from dmsweb.cli.volume.selection import describe_broken_links
 
-    links = list(describe_broken_links(sides.folder, run.links, exclusions.skipped))
+    links = list(describe_broken_links(endpoints.folder, run.links, exclusions.skipped))
     for text in links[:LINKS_SHOWN]:
         session.output.log(f"warning: the link {text}")
     if links[LINKS_SHOWN:]:
         session.output.log(f"warning: {len(links) - LINKS_SHOWN:,} more such links; --json lists all")
-    if links and sides.uploads:
+    if links and endpoints.uploads:
         session.output.log(
             "  hint: a link arrives without its target; sync a folder with both, or a copy by cp -rL"
         )
     return links
 
 
-def find_volume(session: Session, chosen: Mapping[str, object]) -> answers.VolumeItem | None:
+def find_volume(session: Session, selector: Mapping[str, object]) -> answers.VolumeItem | None:
     """Return the volume that these fields choose; None if the person has none of its name.
 
     Only OWNER/NAME means a volume of somebody else: the caller is about to write to it.
     """
-    own = {} if "/" in str(chosen["Name"]) else {"Owner": session.get("/me/")["did"]}
+    own = {} if "/" in str(selector["Name"]) else {"Owner": session.get("/me/")["did"]}
     try:
-        return session.call("/dms/node/volume/info", {**chosen, **own})
+        return session.call("/dms/node/volume/info", {**selector, **own})
     except Refusal as refusal:
         if refusal.status != 404 or not own:
             raise
     return None
 
 
-def existing_or_new(session: Session, chosen: Mapping[str, object]) -> answers.VolumeItem:
+def get_or_create_volume(session: Session, selector: Mapping[str, object]) -> answers.VolumeItem:
     """Return the volume to write to, and create it if it is missing."""
-    if existing := find_volume(session, chosen):
+    if existing := find_volume(session, selector):
         return existing
-    made = session.call(CREATE, chosen)
-    session.output.log(f"created the volume {made['Name']} on {made['Node']}")
-    return made
+    created = session.call(CREATE, selector)
+    session.output.log(f"created the volume {created['Name']} on {created['Node']}")
+    return created
 
 
-def _show_dry_run(session: Session, sides: Sides, chosen: Mapping[str, object], options: Options) -> None:
+def _show_dry_run(
+    session: Session, endpoints: SyncEndpoints, selector: Mapping[str, object], options: SyncOptions
+) -> None:
     """List the changes. Both sides are only read, and an empty folder stands for a target that does not exist yet."""
     from dmsweb.cli.volume.selection import decode_path
     from workers.storage.transfer.dry_run import DryRun
@@ -216,27 +232,27 @@ def _show_dry_run(session: Session, sides: Sides, chosen: Mapping[str, object], 
     with ExitStack() as stack:
         open_folder = partial(_open_folder, stack, sends=True, exclusions=options["exclusions"])
         target = open_folder(Path(stack.enter_context(TemporaryDirectory())))
-        if not sides.uploads:
-            source = stack.enter_context(_open_volume(session, sides, chosen, "download"))
-            if sides.folder.exists():
-                target = open_folder(sides.folder)
+        if not endpoints.uploads:
+            source = stack.enter_context(_open_volume(session, endpoints, selector, "download"))
+            if endpoints.folder.exists():
+                target = open_folder(endpoints.folder)
         else:
-            source = open_folder(sides.folder)
-            if existing := find_volume(session, chosen):
-                chosen = named(sides.name, existing["ID"])
+            source = open_folder(endpoints.folder)
+            if existing := find_volume(session, selector):
+                selector = build_volume_selector(endpoints.name, existing["ID"])
                 try:
-                    target = stack.enter_context(_open_volume(session, sides, chosen, "download"))
-                except FileOperationError as fault:
+                    target = stack.enter_context(_open_volume(session, endpoints, selector, "download"))
+                except FileOperationError as error:
                     # A file in the folder's place has the same code, and would stop the sync.
-                    if fault.code != "not_found" or str(fault).endswith("is no folder"):
+                    if error.code != "not_found" or str(error).endswith("is no folder"):
                         raise
             else:
-                session.output.log(f"would create the volume {sides.name}")
+                session.output.log(f"would create the volume {endpoints.name}")
         run = DryRun(source, target, lambda sent_bytes: None, **options)
         changes = [{"action": action, "path": decode_path(path)} for action, path in run.list_changes()]
     left_out = _report_left_out(session, run)
     # The links of a download can only be followed once they are here.
-    broken_links = _report_links(session, sides, run, options["exclusions"]) if sides.uploads else []
+    broken_links = _report_links(session, endpoints, run, options["exclusions"]) if endpoints.uploads else []
     lines = [f"{change['action']} {format_file_name(change['path'])}" for change in changes]
     lines.append(f"dry run: {len(changes):,} to change, of which {run.deleted:,} to delete")
     session.show({"changes": changes, "left_out": left_out, "broken_links": broken_links}, "\n".join(lines))
@@ -244,14 +260,14 @@ def _show_dry_run(session: Session, sides: Sides, chosen: Mapping[str, object], 
 
 @contextmanager
 def _open_volume(
-    session: Session, sides: Sides, chosen: Mapping[str, object], act: str
+    session: Session, endpoints: SyncEndpoints, selector: Mapping[str, object], action: str
 ) -> Iterator[TransferEndpoint]:
-    from dmsweb.cli.files.work import Work
+    from dmsweb.cli.files.file_operation import RemoteFileOperation
     from workers.storage.transfer.endpoint import TransferEndpoint
 
-    ticket = session.call(FILES, {**chosen, "Files": act, "Path": sides.path})
-    with Work(session, ticket["Path"]) as work:
-        end = TransferEndpoint(_Link(work), sides.name, lambda: None)
+    ticket = session.call(FILES, {**selector, "Files": action, "Path": endpoints.path})
+    with RemoteFileOperation(session, ticket["Path"]) as work:
+        end = TransferEndpoint(_OperationStream(work), endpoints.name, lambda: None)
         end.read_greeting()
         yield end
         work.end_input()
@@ -265,38 +281,42 @@ def _open_folder(stack: ExitStack, folder: Path, *, sends: bool, exclusions: Exc
     return LocalEndpoint(handle, sends=sends, exclusions=exclusions)
 
 
-def _pass(
+def _run_sync_pass(
     session: Session,
-    sides: Sides,
-    chosen: Mapping[str, object],
+    endpoints: SyncEndpoints,
+    selector: Mapping[str, object],
     sent: Callable[[int], None],
-    options: Options,
+    options: SyncOptions,
 ) -> SyncPass:
     from workers.storage.transfer.sync import SyncPass
 
     with ExitStack() as stack:
-        there = stack.enter_context(
-            _open_volume(session, sides, chosen, "upload" if sides.uploads else "download")
+        remote = stack.enter_context(
+            _open_volume(session, endpoints, selector, "upload" if endpoints.uploads else "download")
         )
-        sides.folder.mkdir(parents=True, exist_ok=True)
-        here = _open_folder(stack, sides.folder, sends=sides.uploads, exclusions=options["exclusions"])
-        source, target = (here, there) if sides.uploads else (there, here)
-        progress = stack.enter_context(Progress(session.output, "syncing", source.call(int, "total")[0]))
+        endpoints.folder.mkdir(parents=True, exist_ok=True)
+        local = _open_folder(
+            stack, endpoints.folder, sends=endpoints.uploads, exclusions=options["exclusions"]
+        )
+        source, target = (local, remote) if endpoints.uploads else (remote, local)
+        progress = stack.enter_context(
+            TransferProgress(session.output, "syncing", source.call(int, "total")[0])
+        )
 
-        def advanced(sent_bytes: int) -> None:
+        def on_progress(sent_bytes: int) -> None:
             sent(sent_bytes)
             progress.add(run.stats.read_bytes + run.stats.skipped_bytes - progress.done)
 
-        run = SyncPass(source, target, advanced, **options)
+        run = SyncPass(source, target, on_progress, **options)
         run.run(last=True, flush=False)
     return run
 
 
 @dataclass(frozen=True, slots=True)
-class _Link:
+class _OperationStream:
     """The work on the volume, as an end of a transfer uses it."""
 
-    work: Work
+    work: RemoteFileOperation
 
     def read(self) -> tuple[str, bytes] | None:
         return ("stdout", data) if (data := self.work.read()) else None

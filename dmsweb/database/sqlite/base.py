@@ -15,7 +15,7 @@ from urllib.parse import unquote, urlsplit
 
 from django.db.backends.sqlite3 import base
 
-from dmsweb.database.sqlite.gate import Gate, GateTimeout, gate_of
+from dmsweb.database.sqlite.gate import GateTimeoutError, WriteGate, get_write_gate
 
 READS = ("SELECT", "PRAGMA", "EXPLAIN")
 
@@ -74,15 +74,17 @@ class GatedCursor(base.SQLiteCursorWrapper):
 class DatabaseWrapper(base.DatabaseWrapper):
     """Django's SQLite connection, which takes the gate for its writes."""
 
-    _gate: Gate | None = None
+    _gate: WriteGate | None = None
     _gate_timeout_s: float = 30.0
-    _inside: int = (
+    _holder_pid: int = (
         0  # pid of the process that holds the gate through this connection; a forked child does not hold it
     )
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> sqlite3.Connection:
         """Connect to the file. For a new file, take the gate, because switching it to WAL mode is a write."""
-        self._gate = None if self.is_in_memory_db() else gate_of(_file(conn_params["database"]))
+        self._gate = (
+            None if self.is_in_memory_db() else get_write_gate(_get_database_path(conn_params["database"]))
+        )
         self._gate_timeout_s = float(conn_params.get("timeout", 30.0))
         if self._gate is None or _is_wal(self._gate.path):
             return self._connect(conn_params)
@@ -114,21 +116,21 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
     def enter_gate(self) -> None:
         """Wait for the gate unless this connection holds it. Raises `sqlite3.OperationalError` after the timeout."""
-        if self._gate is None or self._inside == os.getpid():
+        if self._gate is None or self._holder_pid == os.getpid():
             return
         try:
             self._gate.acquire(self._gate_timeout_s)
-        except GateTimeout as timeout:
+        except GateTimeoutError as timeout:
             raise sqlite3.OperationalError(f"database is locked: {timeout}") from None
-        self._inside = os.getpid()
+        self._holder_pid = os.getpid()
 
     def leave_gate(self) -> None:
         """Give the gate back unless a transaction is still open."""
-        if self._inside and not (self.connection is not None and self.connection.in_transaction):
+        if self._holder_pid and not (self.connection is not None and self.connection.in_transaction):
             self._release()
 
     def _release(self) -> None:
-        inside, self._inside = self._inside, 0
+        inside, self._holder_pid = self._holder_pid, 0
         if self._gate is not None and inside == os.getpid():
             self._gate.release()
 
@@ -156,14 +158,14 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
     def __del__(self) -> None:
         # When a thread ends inside a transaction, its connection is deleted. Close it to roll back and free the gate.
-        if self._inside == os.getpid():
+        if self._holder_pid == os.getpid():
             try:
                 self.connection.close()
             finally:
                 self._release()
 
 
-def _file(database: Any) -> str:
+def _get_database_path(database: Any) -> str:
     text = os.fspath(database)
     return unquote(urlsplit(text).path) if text.startswith("file:") else text
 

@@ -28,11 +28,11 @@ PAUSE_LAST_S: Final = 0.001
 TURN_S: Final = 0.03
 
 
-class GateTimeout(Exception):
+class GateTimeoutError(Exception):
     """The writer did not get the gate in time."""
 
 
-class Turnstile:
+class FairLock:
     """A lock that threads get in the order of their requests.
 
     When a thread releases the lock, `leave` is called before the next thread gets it. Its argument says whether another
@@ -58,13 +58,13 @@ class Turnstile:
             served = ticket.acquire(timeout=timeout_s)
         except BaseException:
             # The wait was interrupted. If the thread has just got the lock, release it, because nobody else would.
-            if not self._gone(ticket):
+            if not self._leave_queue(ticket):
                 self.release()
             raise
         # After a timeout, the thread may still have got the lock just before this check.
-        return served or not self._gone(ticket)
+        return served or not self._leave_queue(ticket)
 
-    def _gone(self, ticket: threading.Lock) -> bool:
+    def _leave_queue(self, ticket: threading.Lock) -> bool:
         """Leave the queue; return False if the thread has already got the lock."""
         with self._mutex:
             if ticket not in self._waiting:
@@ -82,29 +82,29 @@ class Turnstile:
                 self._busy = False
 
 
-class Gate:
+class WriteGate:
     """The gate of the database file `path`. The lock files are beside it."""
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self._forget()
+        self._reset()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         """Reset the state, at the start and after a fork: the parent's locks do not belong to the child."""
-        self._threads = Turnstile(self._left)
+        self._threads = FairLock(self._on_thread_release)
         self._gate_fd = -1
         self._turn_fd = -1
-        self._inside = (
+        self._held = (
             False  # whether this process holds the gate; only the thread that holds the lock may read it
         )
         self._turn_until = 0.0
 
     def acquire(self, timeout_s: float) -> None:
-        """Take the gate. Raises `GateTimeout` if that takes longer than `timeout_s`."""
+        """Take the gate. Raises `GateTimeoutError` if that takes longer than `timeout_s`."""
         deadline = time.monotonic() + timeout_s
         if not self._threads.acquire(timeout_s):
-            raise GateTimeout(f"{self.path}: other threads have been writing for {timeout_s:g} s")
-        if self._inside:
+            raise GateTimeoutError(f"{self.path}: other threads have been writing for {timeout_s:g} s")
+        if self._held:
             return
         try:
             if self._gate_fd < 0:
@@ -121,7 +121,7 @@ class Gate:
                 )
             finally:
                 fcntl.flock(self._turn_fd, fcntl.LOCK_UN)
-            self._inside, self._turn_until = True, time.monotonic() + TURN_S
+            self._held, self._turn_until = True, time.monotonic() + TURN_S
         except BaseException:
             self._threads.release()
             raise
@@ -130,9 +130,9 @@ class Gate:
         """Give the gate back: to this process's next thread if its turn is not over, else to other processes."""
         self._threads.release()
 
-    def _left(self, waited_for: bool) -> None:
-        if self._inside and (not waited_for or time.monotonic() >= self._turn_until):
-            self._inside = False
+    def _on_thread_release(self, waited_for: bool) -> None:
+        if self._held and (not waited_for or time.monotonic() >= self._turn_until):
+            self._held = False
             fcntl.flock(self._gate_fd, fcntl.LOCK_UN)
 
     def close_inherited(self) -> None:
@@ -140,25 +140,25 @@ class Gate:
         for descriptor in (self._gate_fd, self._turn_fd):
             if descriptor >= 0:
                 os.close(descriptor)
-        self._forget()
+        self._reset()
 
 
-_GATES: dict[str, Gate] = {}
+_GATES: dict[str, WriteGate] = {}
 _mutex = threading.Lock()
 
 
-def gate_of(path: str) -> Gate:
+def get_write_gate(path: str) -> WriteGate:
     """Return the process's only gate for the database file `path`."""
     real = os.path.realpath(path)
     with _mutex:
-        return _GATES.setdefault(real, Gate(real))
+        return _GATES.setdefault(real, WriteGate(real))
 
 
 def _open(path: str) -> int:
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
 
-def _flock(descriptor: int, deadline: float, late: str) -> None:
+def _flock(descriptor: int, deadline: float, timeout_message: str) -> None:
     # flock has no timeout, so try again and again. Only one thread of each process does this.
     pause = PAUSE_FIRST_S
     while True:
@@ -166,7 +166,7 @@ def _flock(descriptor: int, deadline: float, late: str) -> None:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             if time.monotonic() >= deadline:
-                raise GateTimeout(late) from None
+                raise GateTimeoutError(timeout_message) from None
             time.sleep(pause)
             pause = min(PAUSE_LAST_S, pause * 2)
         else:

@@ -18,32 +18,32 @@ from dmsweb.launch.doctor import (
     sandbox,
     upgrade,
 )
-from dmsweb.launch.doctor.check import Check, Diagnostic, run_checks
+from dmsweb.launch.doctor.check import CheckResult, Diagnostic, run_checks
 
 
-def examine(home: Home) -> list[Check]:
+def run_machine_checks(home: Home) -> list[CheckResult]:
     """Run every check."""
     diagnostics: dict[str, Diagnostic] = {
-        "python": host.python,
-        "redis": host.broker,
-        "disk": lambda: host.disk(home),
-        "ports": lambda: host.port(home),
-        "memory": host.memory,
-        "priority": lambda: host.priority(home),
-        "clock": host.clock,
-        "proxy": host.proxy,
-        "settings": host.retired_settings,
-        "docker": containers.engine,
-        "limits": containers.limits,
-        "networks": containers.networks,
-        "engine": containers.abilities,
-        "network_programs": programs.for_networks,
-        "user_namespaces": sandbox.user_namespaces,
-        "sandbox": sandbox.sandbox,
-        "vm": machines.emulator,
-        "gpu": gpu.toolkit,
-        "libp2p": network.packages,
-        "oidc": identity.provider,
-        "upgrade": lambda: upgrade.following(home),
+        "python": host.check_python,
+        "redis": host.check_broker,
+        "disk": lambda: host.check_disk(home),
+        "ports": lambda: host.check_port(home),
+        "memory": host.check_memory,
+        "priority": lambda: host.check_priority(home),
+        "clock": host.check_clock,
+        "proxy": host.check_proxy,
+        "settings": host.check_retired_settings,
+        "docker": containers.check_engine,
+        "limits": containers.check_limits,
+        "networks": containers.check_networks,
+        "engine": containers.check_engine_features,
+        "network_programs": programs.check_network_programs,
+        "user_namespaces": sandbox.check_user_namespaces,
+        "sandbox": sandbox.check_sandbox,
+        "vm": machines.check_emulator,
+        "gpu": gpu.check_gpu_toolkit,
+        "libp2p": network.check_libp2p_packages,
+        "oidc": identity.check_identity_provider,
+        "upgrade": lambda: upgrade.check_upgrade_steps(home),
     }
     return run_checks(diagnostics)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import shutil
 
-from dmsweb.launch.doctor.check import Check
-from dmsweb.launch.doctor.containers import ask, engine_socket
+from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.doctor.containers import query_engine, resolve_engine_socket
 from node.machine.rules.engines import EngineTraits
 from node.machine.rules.gpus import AMD, NVIDIA, NVIDIA_HOOK, get_gpu_root
 
@@ -14,13 +14,13 @@ NVIDIA_PCI_ID = "0x10de"
 COST = "GPUs of this machine cannot be offered"
 
 
-def toolkit() -> Check:
+def check_gpu_toolkit() -> CheckResult:
     """Say whether the GPUs of this machine answer, and how containers get them."""
     from workers.probes.gpu import read_gpus  # it needs psutil and pynvml
 
     reading = read_gpus()
     if problem := reading.driver_problem or "; ".join(reading.card_problems):
-        return Check(
+        return CheckResult(
             "gpu",
             False,
             problem,
@@ -29,9 +29,9 @@ def toolkit() -> Check:
         )
     vendors = {use.gpu.vendor for use in reading.uses if not use.gpu.traits.integrated}
     if NVIDIA in vendors:
-        return _nvidia()
+        return _check_nvidia()
     if _has_nvidia_card():
-        return Check(
+        return CheckResult(
             "gpu",
             False,
             "an NVIDIA card without NVIDIA's driver",
@@ -40,10 +40,10 @@ def toolkit() -> Check:
         )
     if AMD in vendors and not os.access(get_gpu_root() / "dev/kfd", os.R_OK | os.W_OK):
         hint = "add yourself to the groups render and video, then log in again"
-        return Check("gpu", False, "AMD GPU, but no access to /dev/kfd", COST, hint)
+        return CheckResult("gpu", False, "AMD GPU, but no access to /dev/kfd", COST, hint)
     if vendors:
-        return Check("gpu", True, f"{' and '.join(sorted(vendors))} GPU")
-    return Check("gpu", True, "only integrated graphics" if reading.uses else "no GPU")
+        return CheckResult("gpu", True, f"{' and '.join(sorted(vendors))} GPU")
+    return CheckResult("gpu", True, "only integrated graphics" if reading.uses else "no GPU")
 
 
 def _has_nvidia_card() -> bool:
@@ -51,14 +51,14 @@ def _has_nvidia_card() -> bool:
     return any(file.read_text().strip() == NVIDIA_PCI_ID for file in vendors)
 
 
-def _nvidia() -> Check:
+def _check_nvidia() -> CheckResult:
     try:
-        facts = ask(engine_socket(), "/info")
-        traits = EngineTraits.from_engine_info(ask(engine_socket(), "/version"), facts)
+        facts = query_engine(resolve_engine_socket(), "/info")
+        traits = EngineTraits.from_engine_info(query_engine(resolve_engine_socket(), "/version"), facts)
     except OSError:
-        return Check("gpu", True, "NVIDIA GPU, but no Docker Engine that could use it")
+        return CheckResult("gpu", True, "NVIDIA GPU, but no Docker Engine that could use it")
     if not traits.podman and "nvidia" in (facts.get("Runtimes") or {}):
-        return Check("gpu", True, "NVIDIA GPU, and the engine has NVIDIA's runtime")
+        return CheckResult("gpu", True, "NVIDIA GPU, and the engine has NVIDIA's runtime")
     if traits.list_nvidia_cdi_names() or (not traits.podman and shutil.which(NVIDIA_HOOK)):
-        return Check("gpu", True, "NVIDIA GPU, and the engine finds NVIDIA's container toolkit")
-    return Check("gpu", True, "NVIDIA GPU, which the node gives to containers without NVIDIA's toolkit")
+        return CheckResult("gpu", True, "NVIDIA GPU, and the engine finds NVIDIA's container toolkit")
+    return CheckResult("gpu", True, "NVIDIA GPU, which the node gives to containers without NVIDIA's toolkit")

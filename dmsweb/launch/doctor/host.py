@@ -16,11 +16,11 @@ from capabilities.config.numbers import NUMBERS, RETIRED_VARIABLES
 from capabilities.rules.product import DMS
 from dmsweb.env import env_text
 from dmsweb.home import Home
-from dmsweb.launch.broker import broker_program
-from dmsweb.launch.doctor.check import TIMEOUT_S, Check
-from dmsweb.launch.doctor.containers import engine_folder
+from dmsweb.launch.broker import locate_broker_program
+from dmsweb.launch.doctor.check import TIMEOUT_S, CheckResult
+from dmsweb.launch.doctor.containers import find_engine_data_folder
 from dmsweb.launch.processes import members, table
-from dmsweb.launch.report import StartFault
+from dmsweb.launch.report import StartupError
 
 GIB = 1 << 30
 COMFORTABLE_DISK_BYTES = 5 * GIB
@@ -29,11 +29,11 @@ BUILT_AFTER = datetime(2026, 1, 1, tzinfo=UTC)
 TIME_ERROR = 5
 
 
-def python() -> Check:
+def check_python() -> CheckResult:
     """Check the version of Python."""
     version = platform.python_version()
     tested = (3, 11) <= sys.version_info[:2] <= (3, 14)
-    return Check(
+    return CheckResult(
         "python",
         tested,
         f"Python {version}",
@@ -42,17 +42,17 @@ def python() -> Check:
     )
 
 
-def broker() -> Check:
+def check_broker() -> CheckResult:
     """Check for a Redis: an embedded one, or the one in REDIS_URL."""
     if os.environ.get("REDIS_URL") or os.environ.get("REDIS_URL_FILE"):
-        return _other_broker()
+        return _check_external_broker()
     try:
-        return Check("redis", True, broker_program(), needed=True)
-    except StartFault as fault:
-        return Check("redis", False, fault.detail, "the site does not start", fault.hint, needed=True)
+        return CheckResult("redis", True, locate_broker_program(), needed=True)
+    except StartupError as error:
+        return CheckResult("redis", False, error.detail, "the site does not start", error.hint, needed=True)
 
 
-def _other_broker() -> Check:
+def _check_external_broker() -> CheckResult:
     import redis
 
     try:
@@ -63,17 +63,17 @@ def _other_broker() -> Check:
     except (redis.RedisError, ValueError, OSError) as error:
         hint = "correct REDIS_URL, or start that Redis; without REDIS_URL the site starts its own"
         cost = "the site's processes cannot notify each other, and logins are delayed"
-        return Check("redis", False, f"the Redis in REDIS_URL: {error}", cost, hint)
-    return Check("redis", True, "the Redis in REDIS_URL answers", needed=True)
+        return CheckResult("redis", False, f"the Redis in REDIS_URL: {error}", cost, hint)
+    return CheckResult("redis", True, "the Redis in REDIS_URL answers", needed=True)
 
 
-def disk(home: Home) -> Check:
+def check_disk(home: Home) -> CheckResult:
     """Check the free space on the disk of the home, and on that of the container engine if it is another one."""
     place = home.root
     while not place.exists():
         place = place.parent
     if not place.is_dir() or not os.access(place, os.W_OK | os.X_OK):
-        return Check(
+        return CheckResult(
             "disk",
             False,
             f"{place} cannot be written" if place.is_dir() else f"{place} is a file, not a folder",
@@ -82,15 +82,15 @@ def disk(home: Home) -> Check:
             needed=True,
         )
     places = [place]
-    if (root := engine_folder()) and root.stat().st_dev != place.stat().st_dev:
+    if (root := find_engine_data_folder()) and root.stat().st_dev != place.stat().st_dev:
         places.append(root)
     free = [shutil.disk_usage(folder).free for folder in places]
     ok = min(free) >= COMFORTABLE_DISK_BYTES
-    least = places[free.index(min(free))]
+    fullest = places[free.index(min(free))]
     help_ = "free some space, or set DMS_HOME to a larger disk"
-    if least == root:
+    if fullest == root:
         help_ = f"free some space on the disk of {root}, or move the engine's data (data-root, or containerd's root)"
-    return Check(
+    return CheckResult(
         "disk",
         ok,
         ", ".join(
@@ -102,15 +102,15 @@ def disk(home: Home) -> Check:
     )
 
 
-def port(home: Home) -> Check:
+def check_port(home: Home) -> CheckResult:
     """Check whether the site's port is free."""
     site = table.read_json(home.path("run", "site.json"))
-    if site and table.running_pid(home):
-        return Check("ports", True, f"the site listens on {site.get('bind')} port {site.get('port')}")
-    if urls := members.site_urls(home):
-        return Check("ports", True, f"the site listens at {' and '.join(urls)}")
-    asked = os.environ.get("DMS_PORT", "")
-    wanted = int(asked) if asked.isdecimal() else None
+    if site and table.find_supervisor_pid(home):
+        return CheckResult("ports", True, f"the site listens on {site.get('bind')} port {site.get('port')}")
+    if urls := members.list_site_urls(home):
+        return CheckResult("ports", True, f"the site listens at {' and '.join(urls)}")
+    configured = os.environ.get("DMS_PORT", "")
+    wanted = int(configured) if configured.isdecimal() else None
     number = wanted or int(table.read_json(home.path("run", "last.json")).get("port", 8765))
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -118,79 +118,79 @@ def port(home: Home) -> Check:
             probe.bind(("127.0.0.1", number))
         except OSError as error:
             reason = f"port {number}: {(error.strerror or str(error)).lower()}"
-            return Check(
+            return CheckResult(
                 "ports",
                 False,
                 reason,
                 "the site does not start there",
                 f"{DMS} up --port 0 chooses a free one",
             )
-    return Check("ports", True, f"port {number} is free")
+    return CheckResult("ports", True, f"port {number} is free")
 
 
-def memory() -> Check:
+def check_memory() -> CheckResult:
     """Check the free memory for the site's processes."""
-    facts = {}
+    meminfo = {}
     for line in Path("/proc/meminfo").read_text().splitlines():
         name, _, rest = line.partition(":")
-        facts[name] = int(rest.split()[0]) * 1024
-    free = facts.get("MemAvailable", 0)
+        meminfo[name] = int(rest.split()[0]) * 1024
+    free = meminfo.get("MemAvailable", 0)
     ok = free >= COMFORTABLE_MEMORY_BYTES
-    return Check(
+    return CheckResult(
         "memory",
         ok,
-        f"{free / GIB:.1f} of {facts.get('MemTotal', 0) / GIB:.1f} GiB available",
+        f"{free / GIB:.1f} of {meminfo.get('MemTotal', 0) / GIB:.1f} GiB available",
         "" if ok else "the site needs about 400 MB for itself",
         "" if ok else "stop other programs, or add memory",
     )
 
 
-def priority(home: Home) -> Check:
+def check_priority(home: Home) -> CheckResult:
     """Say in what the site comes before its workloads. Only a service of systemd may set its own weights."""
     memory = "workloads end first when memory runs out"
     if not Path("/sys/fs/cgroup/cgroup.controllers").exists():
-        return Check(
+        return CheckResult(
             "priority", True, f"{memory}; no weights for processor and disk with version 1 control groups"
         )
-    if not home.of_service:
-        return Check(
+    if not home.is_service_home:
+        return CheckResult(
             "priority", True, f"{memory}; only `{DMS} install` may set weights for processor and disk"
         )
-    return Check("priority", True, f"{memory}; the site and the engine get processor and disk first")
+    return CheckResult("priority", True, f"{memory}; the site and the engine get processor and disk first")
 
 
-def clock() -> Check:
+def check_clock() -> CheckResult:
     """Check the clock, because sites refuse messages that are older than half a minute."""
     now = datetime.now(UTC)
     text = now.strftime("%Y-%m-%d %H:%M:%S UTC")
     cost = "other machines refuse messages when clocks differ by more than 30 s"
     if now < BUILT_AFTER:
-        return Check("clock", False, text, cost, "set the clock, e.g. with chrony or systemd-timesyncd")
+        return CheckResult("clock", False, text, cost, "set the clock, e.g. with chrony or systemd-timesyncd")
     try:
-        answer = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))
+        clock_state = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))
     except (OSError, AttributeError):
-        answer = -1
-    if answer == TIME_ERROR:
-        return Check(
+        clock_state = -1
+    if clock_state == TIME_ERROR:
+        return CheckResult(
             "clock",
             False,
             f"{text}, not synchronized by NTP",
             cost,
             "install chrony, or ignore this in a virtual machine",
         )
-    return Check("clock", True, f"{text}, zone {time.tzname[0]}")
+    return CheckResult("clock", True, f"{text}, zone {time.tzname[0]}")
 
 
-def proxy() -> Check:
+def check_proxy() -> CheckResult:
     """Check for proxy variables that would send calls to this machine through a proxy."""
     names = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY")
     used = [name for name in names if os.environ.get(name) or os.environ.get(name.lower())]
     if not used:
-        return Check("proxy", True, "no proxy")
+        return CheckResult("proxy", True, "no proxy")
     exempt = (os.environ.get("NO_PROXY") or os.environ.get("no_proxy") or "").replace(" ", "").split(",")
     if "*" in exempt or {"localhost", "127.0.0.1"} <= set(exempt):
-        return Check("proxy", True, f"{', '.join(used)}; this machine is exempt")
-    return Check(
+        return CheckResult("proxy", True, f"{', '.join(used)}; this machine is exempt")
+    return CheckResult(
         "proxy",
         False,
         f"{', '.join(used)} set and NO_PROXY does not name this machine",
@@ -199,11 +199,11 @@ def proxy() -> Check:
     )
 
 
-def retired_settings() -> Check | None:
+def check_retired_settings() -> CheckResult | None:
     """Name the variables that are set for a mechanism which this release does not have."""
     if not (names := [name for name in RETIRED_VARIABLES if name in os.environ]):
         return None
-    return Check(
+    return CheckResult(
         "settings",
         False,
         f"{', '.join(names)}: this release has no such setting",

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dmsweb.launch.doctor.check import Check
+from dmsweb.launch.doctor.check import CheckResult
 
 COST = "virtual machines cannot run"
 
 
-def emulator() -> Check:
+def check_emulator() -> CheckResult:
     """Say whether QEMU is installed, and whether guests run on the processor itself."""
     # Imported here because the other checks need no executor.
     from workers.executors.docker.engine import is_engine_missing
@@ -17,9 +17,9 @@ def emulator() -> Check:
 
     detail, hint = describe_missing_vm_support()
     if detail:
-        return Check("vm", False, detail, COST, hint or "use a worker node with another processor")
-    way = "an emulated processor" if find_kvm_group() is None or is_engine_missing() else "KVM"
+        return CheckResult("vm", False, detail, COST, hint or "use a worker node with another processor")
+    acceleration = "an emulated processor" if find_kvm_group() is None or is_engine_missing() else "KVM"
     if is_engine_missing():
-        way += ", and no network because Docker is missing"
+        acceleration += ", and no network because Docker is missing"
     firmware = "BIOS and UEFI" if find_uefi_firmware() else "BIOS only (for UEFI: apt install ovmf)"
-    return Check("vm", True, f"QEMU {read_qemu_version()} with {way}; {firmware}")
+    return CheckResult("vm", True, f"QEMU {read_qemu_version()} with {acceleration}; {firmware}")

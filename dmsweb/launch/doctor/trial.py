@@ -6,7 +6,7 @@ import sys
 from collections.abc import Sequence
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor.check import Check, tried
+from dmsweb.launch.doctor.check import CheckResult, find_command_error
 from node.machine.rules.gpu_state import GpuState, GpuStatus, find_gpu_states
 from node.machine.rules.gpus import NVIDIA, Gpu
 from node.pages.rules.states import get_state_label
@@ -26,7 +26,7 @@ CARD_HINT = (
 )
 
 
-def check_container(home: Home) -> Check | None:
+def check_container(home: Home) -> CheckResult | None:
     """Check that a guest's container starts and can use a volume. None without an engine."""
     engine = Engine()
     if not engine.check_availability().available:
@@ -37,12 +37,14 @@ def check_container(home: Home) -> Check | None:
         )
     except TrialError as error:
         hint = f"fix the other findings first; the engine must allow no-new-privileges and mounts below {home.root}"
-        return Check(NAME, False, str(error), "containers of guests, or those with volumes, will fail", hint)
+        return CheckResult(
+            NAME, False, str(error), "containers of guests, or those with volumes, will fail", hint
+        )
     volume = "wrote to a volume" if engine.is_local else "no volume, as the engine is remote"
-    return Check(NAME, True, f"ran with a guest's restrictions and {volume}")
+    return CheckResult(NAME, True, f"ran with a guest's restrictions and {volume}")
 
 
-def check_cards(home: Home, states: Sequence[GpuState] | None, *, compute: bool) -> list[Check]:
+def check_cards(home: Home, states: Sequence[GpuState] | None, *, compute: bool) -> list[CheckResult]:
     """Check each dedicated GPU. `states` are those of the running site, which knows what work holds."""
     if states is None:
         uses = list_gpu_uses()
@@ -50,7 +52,7 @@ def check_cards(home: Home, states: Sequence[GpuState] | None, *, compute: bool)
     return [_check_card(home, state, compute=compute) for state in states if not state.gpu.traits.integrated]
 
 
-def _check_card(home: Home, state: GpuState, *, compute: bool) -> Check:
+def _check_card(home: Home, state: GpuState, *, compute: bool) -> CheckResult:
     gpu = state.gpu
     findings = [gpu.kind, gpu.traits.summary, get_state_label(state.status).lower(), state.reason]
     problem = ""
@@ -61,17 +63,19 @@ def _check_card(home: Home, state: GpuState, *, compute: bool) -> Check:
         except TrialError:
             findings.append("not tried, as no container runs")
         if compute and not problem and gpu.vendor == NVIDIA:
-            problem = _compute_on(gpu)
+            problem = _run_test_computation(gpu)
             findings.append(problem or "it computes correctly")
     name, detail = f"gpu_{gpu.index}", "; ".join(filter(None, findings))
     if problem or state.status is GpuStatus.FAULTY:
-        return Check(name, False, detail, CARD_COST, CARD_HINT)
-    return Check(name, True, detail)
+        return CheckResult(name, False, detail, CARD_COST, CARD_HINT)
+    return CheckResult(name, True, detail)
 
 
-def _compute_on(gpu: Gpu) -> str:
+def _run_test_computation(gpu: Gpu) -> str:
     """Return why a small computation fails; empty if it works."""
     (device,) = list_device_ids([gpu.document()])
     command = [sys.executable, "-P", "-m", gpu_compute.__name__]
-    problem = tried(command, timeout_s=COMPUTE_TIMEOUT_S, variables={"CUDA_VISIBLE_DEVICES": device})
+    problem = find_command_error(
+        command, timeout_s=COMPUTE_TIMEOUT_S, variables={"CUDA_VISIBLE_DEVICES": device}
+    )
     return f"a computation failed: {problem}" if problem else ""

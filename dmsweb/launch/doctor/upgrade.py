@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor.check import Check
+from dmsweb.launch.doctor.check import CheckResult
 from dmsweb.launch.processes import table
 
 NAME = "upgrade"
@@ -20,7 +20,7 @@ NAMES_SHOWN = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class UpgradeStep:
     """A step for sites that come from `release` or an earlier one. Both texts are Markdown."""
 
     release: str
@@ -30,42 +30,54 @@ class Step:
 
 
 @cache
-def steps() -> tuple[Step, ...]:
+def load_upgrade_steps() -> tuple[UpgradeStep, ...]:
     """Return all steps, those of the latest release first."""
     declared = tomllib.loads(Path(__file__).with_suffix(".toml").read_text(encoding="utf-8"))["steps"]
-    return tuple(Step(**{key: " ".join(text.split()) for key, text in one.items()}) for one in declared)
+    return tuple(
+        UpgradeStep(**{key: " ".join(text.split()) for key, text in declaration.items()})
+        for declaration in declared
+    )
 
 
-def steps_from(release: str) -> list[Step]:
+def list_upgrade_steps_since(release: str) -> list[UpgradeStep]:
     """Return the steps for a site that has run `release`."""
-    return [step for step in steps() if _numbers(step.release) >= _numbers(release)]
+    return [step for step in load_upgrade_steps() if _parse_release(step.release) >= _parse_release(release)]
 
 
-def following(home: Home) -> list[Check]:
+def check_upgrade_steps(home: Home) -> list[CheckResult]:
     """Return a summary, and a failed check for each step that applies. Return nothing without a recent upgrade."""
     note = table.read_json(home.path(*NOTE))
     if not note:
         return []
-    possible = steps_from(note["release"])
-    found = [step for step in possible if step.sign in note["signs"]]
+    possible = list_upgrade_steps_since(note["release"])
+    applicable = [step for step in possible if step.sign in note["signs"]]
     summary = (
-        f"from release {note['release']} on {note['day']}; steps that applied at the last start: {len(found)}; "
+        f"from release {note['release']} on {note['day']}; steps that applied at the last start: {len(applicable)}; "
         f"steps that only you can judge: {sum(not step.sign for step in possible)} ({PAGE})"
     )
     checks = (
-        Check(NAME, False, _having(step, note["signs"][step.sign]), COST, _plain(step.do)) for step in found
+        CheckResult(
+            NAME,
+            False,
+            _describe_finding(step, note["signs"][step.sign]),
+            COST,
+            _strip_markdown_links(step.do),
+        )
+        for step in applicable
     )
-    return [Check(NAME, True, summary), *checks]
+    return [CheckResult(NAME, True, summary), *checks]
 
 
-def _having(step: Step, names: list[str]) -> str:
+def _describe_finding(step: UpgradeStep, names: list[str]) -> str:
     more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    return f"you have {_plain(step.have)}" + (f": {', '.join(names[:NAMES_SHOWN])}{more}" if names else "")
+    return f"you have {_strip_markdown_links(step.have)}" + (
+        f": {', '.join(names[:NAMES_SHOWN])}{more}" if names else ""
+    )
 
 
-def _plain(markdown: str) -> str:
+def _strip_markdown_links(markdown: str) -> str:
     return re.sub(r"\[([^\]]+)\]\([^)]+\)", r"\1", markdown)
 
 
-def _numbers(release: str) -> list[int]:
+def _parse_release(release: str) -> list[int]:
     return [int(part) for part in release.split(".")]

@@ -14,12 +14,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from dmsweb.env import env_text, tls_self
+from dmsweb.env import env_text, is_tls_self_signed
 from dmsweb.home import Home
-from dmsweb.launch.broker import broker_listen
+from dmsweb.launch.broker import read_broker_listen_address
 from dmsweb.launch.hosts.membership import Membership
-from dmsweb.launch.listen import site_url
-from dmsweb.launch.processes.child import Child, Recipe
+from dmsweb.launch.listen import build_local_site_url
+from dmsweb.launch.processes.child import ProcessRecipe, SupervisedProcess
 from node.hosts.rules.lease import read_boot_clock_s
 
 SOCKET_VARIABLE: Final = "DMS_ELECTOR_FD"
@@ -28,7 +28,7 @@ MESSAGE_MAX: Final = 8192
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class ElectionOutcome:
     """The result of one look at the lease.
 
     This host leads in `term` until `until_s`, or another one leads at `leader_url`, or the lead is `vacant`. With only
@@ -46,14 +46,14 @@ class Outcome:
 
 
 @dataclass(frozen=True, slots=True)
-class Leading:
+class LeaderStatus:
     """This machine acts for the site."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
-class Following:
+class FollowerStatus:
     """This machine is a worker node of the leader at `url`. `broker` is empty if the site's Redis does not move."""
 
     url: str
@@ -66,13 +66,13 @@ class Election:
     def __init__(self, home: Home, membership: Membership, environment: Mapping[str, str]) -> None:
         self.membership = membership
         self.trouble = ""
-        self._outcome = Outcome()
+        self._outcome = ElectionOutcome()
         self._reader, self._writer = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._reader.setblocking(False)
         own = [
             f"--peer-id={membership.peer_id}",
-            f"--url={url_of(membership)}",
-            f"--broker={_broker(membership)}",
+            f"--url={build_leader_url(membership)}",
+            f"--broker={_format_broker_address(membership)}",
         ]
         command = [
             sys.executable,
@@ -83,7 +83,9 @@ class Election:
         ]
         descriptors = {SOCKET_VARIABLE: self._writer.fileno()}
         log = home.path("log", "elector.log")
-        self.elector = Child(Recipe("elector", command, environment, log, descriptors=descriptors))
+        self.elector = SupervisedProcess(
+            ProcessRecipe("elector", command, environment, log, descriptors=descriptors)
+        )
 
     def fileno(self) -> int:
         """Return the socket that is readable when there is a new outcome."""
@@ -99,40 +101,44 @@ class Election:
         """Whether the site of this worker node has a single host again, as it has after a restore."""
         return self._outcome.one_host
 
-    def standing(self) -> Leading | Following | None:
+    def poll_status(self) -> LeaderStatus | FollowerStatus | None:
         """Read the elector's news, and return what this machine may be now."""
         with suppress(BlockingIOError):
             while True:
-                outcome = Outcome(**json.loads(self._reader.recv(MESSAGE_MAX)))
+                outcome = ElectionOutcome(**json.loads(self._reader.recv(MESSAGE_MAX)))
                 self.trouble = outcome.trouble
                 if outcome.vacant or not outcome.trouble:
                     self._outcome = outcome
         newest = self._outcome
         if newest.term:
             return (
-                Leading(newest.term)
+                LeaderStatus(newest.term)
                 if read_boot_clock_s() < newest.until_s and not newest.hands_over
                 else None
             )
-        return Following(newest.leader_url, newest.leader_broker) if newest.leader_url else None
+        return FollowerStatus(newest.leader_url, newest.leader_broker) if newest.leader_url else None
 
-    def forget(self) -> None:
+    def discard_outcomes(self) -> None:
         """Drop all outcomes so far, so that the next role follows from a new look."""
-        self.standing()
-        self._outcome = Outcome()
+        self.poll_status()
+        self._outcome = ElectionOutcome()
 
 
-def url_of(membership: Membership) -> str:
+def build_leader_url(membership: Membership) -> str:
     """Return the address at which the other machines reach the site while this host leads."""
     host = membership.address if membership.bind in WILDCARDS else membership.bind
-    direct = site_url(host, membership.port, "https" if tls_self() else "http")
+    direct = build_local_site_url(host, membership.port, "https" if is_tls_self_signed() else "http")
     # A host that listens on its loopback is behind a proxy.
     return direct if host == membership.address else env_text("DMS_PUBLIC_URL").rstrip("/") or direct
 
 
-def _broker(membership: Membership) -> str:
+def _format_broker_address(membership: Membership) -> str:
     """Return HOST:PORT of this host's own Redis; empty if the site uses another one."""
-    if os.environ.get("REDIS_URL") or os.environ.get("REDIS_URL_FILE") or (at := broker_listen()) is None:
+    if (
+        os.environ.get("REDIS_URL")
+        or os.environ.get("REDIS_URL_FILE")
+        or (at := read_broker_listen_address()) is None
+    ):
         return ""
     host = membership.address if at[0] in WILDCARDS else at[0]
     return f"[{host}]:{at[1]}" if ":" in host else f"{host}:{at[1]}"

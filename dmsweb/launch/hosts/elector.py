@@ -1,6 +1,6 @@
 """The process that reads the leader's lease for a supervisor. On a host it also takes and renews that lease.
 
-It sends an `Outcome` after each look. It may hang on a silent database for as long as it likes, because the supervisor
+It sends an `ElectionOutcome` after each look. It may hang on a silent database for as long as it likes, because the supervisor
 watches the deadline. SIGTERM tells it that the leader's processes have ended, and it then releases the lease.
 `node.hosts.rules.lease` has the rules.
 """
@@ -22,7 +22,7 @@ from psycopg.conninfo import make_conninfo
 from capabilities.config.numbers import NUMBERS
 from dmsweb.database.address import DatabaseAddress
 from dmsweb.env import env_text
-from dmsweb.launch.hosts.election import SOCKET_VARIABLE, Outcome
+from dmsweb.launch.hosts.election import SOCKET_VARIABLE, ElectionOutcome
 from node.hosts.rules.lease import LOCK_CLASS, LeaderCandidate, LeaderLease, read_boot_clock_s
 
 logger = logging.getLogger(__name__)
@@ -54,32 +54,34 @@ class Elector:
         # The term that this host has taken, or 0.
         self._term = 0
 
-    def look(self) -> Outcome:
+    def poll_lease(self) -> ElectionOutcome:
         """Renew, take or read the lease, and return what the supervisor has to know."""
         try:
-            return self._renewed() or self._read()
-        except psycopg.Error as fault:
+            return self._renew_lease() or self._read_or_take_lease()
+        except psycopg.Error as error:
             if self._connection is not None:
                 self._connection.close()
             self._connection = None
             if self._candidate is not None:
                 self._candidate.record_failed_poll()
-            return Outcome(trouble=f"waiting for the database: {' '.join(str(fault).split())[:500]}")
+            return ElectionOutcome(trouble=f"waiting for the database: {' '.join(str(error).split())[:500]}")
 
     def release(self) -> None:
         """Let another host lead at once."""
         if self._term and self._connection is not None:
             self._connection.execute(RELEASE, [self._term])
 
-    def _connected(self) -> psycopg.Connection:
+    def _ensure_connection(self) -> psycopg.Connection:
         if self._connection is None:
-            self._connection = psycopg.connect(make_conninfo(**self._database.libpq()), autocommit=True)
+            self._connection = psycopg.connect(
+                make_conninfo(**self._database.build_libpq_parameters()), autocommit=True
+            )
         return self._connection
 
-    def _renewed(self) -> Outcome | None:
+    def _renew_lease(self) -> ElectionOutcome | None:
         if not self._term:
             return None
-        connection = self._connected()
+        connection = self._ensure_connection()
         began_s = read_boot_clock_s()
         row = connection.execute(RENEW, [self._term]).fetchone()
         if row is None:
@@ -87,25 +89,25 @@ class Elector:
             return None
         # This is repeated each time, because it may have failed the first time.
         connection.execute(END_FORMER, [self._term])
-        return Outcome(term=self._term, until_s=began_s + NUMBERS.lead_s, hands_over=bool(row[0]))
+        return ElectionOutcome(term=self._term, until_s=began_s + NUMBERS.lead_s, hands_over=bool(row[0]))
 
-    def _read(self) -> Outcome:
-        connection = self._connected()
+    def _read_or_take_lease(self) -> ElectionOutcome:
+        connection = self._ensure_connection()
         row = connection.execute(READ).fetchone()
         if row is None and self._candidate is None:
-            return Outcome(one_host=True)
+            return ElectionOutcome(one_host=True)
         if row is None:
-            return Outcome(trouble="the database in DATABASE_URL has no site with several hosts")
+            return ElectionOutcome(trouble="the database in DATABASE_URL has no site with several hosts")
         lease = LeaderLease(*row)
         if self._candidate is not None and self._candidate.can_take_lease(lease, read_boot_clock_s()):
             taken = connection.execute(TAKE, {**asdict(lease), **self._own}).fetchone()
             self._term = taken[0] if taken else 0
-            if outcome := self._renewed():
+            if outcome := self._renew_lease():
                 logger.info("this host leads in term %d", self._term)
                 return outcome
         if not lease.term or lease.holder == self._own["peer_id"]:
-            return Outcome(vacant=True, trouble="waiting for a host to take the lead")
-        return Outcome(leader_url=lease.url, leader_broker=lease.broker)
+            return ElectionOutcome(vacant=True, trouble="waiting for a host to take the lead")
+        return ElectionOutcome(leader_url=lease.url, leader_broker=lease.broker)
 
 
 def main() -> None:
@@ -113,20 +115,22 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="dmsweb.launch.hosts.elector")
     for name in ("--peer-id", "--url", "--broker"):
         parser.add_argument(name, default="")
-    given = parser.parse_args()
+    arguments = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
     stop = threading.Event()
     # The handler raises nothing: psycopg would cancel the query, and a cancelled commit does not wait for the standby.
     signal.signal(signal.SIGTERM, lambda *_: stop.set())
-    elector = Elector(DatabaseAddress.parse(env_text("DATABASE_URL")), given.peer_id, given.url, given.broker)
-    trouble = ""
+    elector = Elector(
+        DatabaseAddress.parse(env_text("DATABASE_URL")), arguments.peer_id, arguments.url, arguments.broker
+    )
+    last_problem = ""
     with socket.socket(fileno=int(os.environ[SOCKET_VARIABLE])) as supervisor:
         while not stop.is_set():
-            outcome = elector.look()
+            outcome = elector.poll_lease()
             supervisor.send(json.dumps(asdict(outcome)).encode())
-            if outcome.trouble != trouble:
+            if outcome.trouble != last_problem:
                 logger.warning("%s", outcome.trouble or "the lease can be read again")
-            trouble = outcome.trouble
+            last_problem = outcome.trouble
             stop.wait(NUMBERS.lead_look_s / (4 if outcome.vacant else 1))
     elector.release()
 

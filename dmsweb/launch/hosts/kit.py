@@ -12,8 +12,8 @@ from capabilities.key.rules import keystore
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.env import env_text
 from dmsweb.home import Home
-from dmsweb.launch import shared
-from dmsweb.launch.broker import LISTEN, broker_listen
+from dmsweb.launch import site_addresses
+from dmsweb.launch.broker import LISTEN, read_broker_listen_address
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.hosts.election import WILDCARDS
 from dmsweb.launch.hosts.membership import Membership
@@ -31,7 +31,7 @@ VARIABLES: Final = (
 )
 
 
-class Kit(TypedDict):
+class HostKit(TypedDict):
     """`key` is the site's, in libp2p's format as hex. `broker_port` is 0 if the site's Redis is not its own."""
 
     key: str
@@ -42,10 +42,10 @@ class Kit(TypedDict):
     broker_port: int
 
 
-def kit_pack(home: Home, key: PrivateKey, own: Membership, broker_port: int) -> Kit:
+def pack_host_kit(home: Home, key: PrivateKey, own: Membership, broker_port: int) -> HostKit:
     """Return the kit of this host's site."""
     names = {name.removesuffix("_FILE") for name in os.environ if name.startswith(VARIABLES)}
-    return Kit(
+    return HostKit(
         key=key.marshal().hex(),
         files={name: home.path(name).read_text() for name in FILES if home.path(name).exists()},
         settings={name: env_text(name) for name in sorted(names)},
@@ -55,9 +55,9 @@ def kit_pack(home: Home, key: PrivateKey, own: Membership, broker_port: int) -> 
     )
 
 
-def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
+def unpack_host_kit(home: Home, kit: HostKit, site: site_addresses.SharedAddresses) -> None:
     """Make `home` that of a host. The key that a worker node has there stays the key of its node."""
-    passphrase, cost = home.passphrase(), custody.choose_scrypt_cost()
+    passphrase, cost = home.get_passphrase(), custody.choose_scrypt_cost()
     site_file, own_file = home.path("key", f"{custody.KEY_NAME}.json"), home.path(*custody.OWN_FILE)
     if site_file.exists() and not own_file.exists():
         site_file.rename(own_file)
@@ -68,13 +68,13 @@ def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
     for name in kit["files"].keys() & FILES:
         _keep_copy(home.path(name), kit["files"][name])
         keystore.write_private_file(home.path(name), kit["files"][name])
-    address = own_address(site.database_url)
-    shown = f"[{address}]" if ":" in address else address
+    address = detect_own_address(site.database_url)
+    url_host = f"[{address}]" if ":" in address else address
     broker = (
-        {LISTEN: f"{shown}:{kit['broker_port']}"} if kit["broker_port"] else {"REDIS_URL": site.redis_url}
+        {LISTEN: f"{url_host}:{kit['broker_port']}"} if kit["broker_port"] else {"REDIS_URL": site.redis_url}
     )
     settings = {**kit["settings"], **broker, "DATABASE_URL": site.database_url}
-    membership.file_of(home).unlink(missing_ok=True)
+    membership.get_membership_path(home).unlink(missing_ok=True)
     membership.write(
         home, Membership(own_key.public.peer_id(), address, kit["bind"] or address, kit["port"], settings)
     )
@@ -86,9 +86,11 @@ def _keep_copy(path: Path, new_text: str = "") -> None:
         keystore.write_private_file(path.with_name(f"{path.name}.before-{time.time_ns()}"), path.read_text())
 
 
-def own_address(database_url: str) -> str:
+def detect_own_address(database_url: str) -> str:
     """Return the address at which the other machines reach this one: that of its Redis, or towards the database."""
-    at = broker_listen()
+    at = read_broker_listen_address()
     if at is not None and at[0] not in WILDCARDS:
         return at[0]
-    return next(filter(None, map(find_source_address, shared.database_hosts(database_url))), "127.0.0.1")
+    return next(
+        filter(None, map(find_source_address, site_addresses.parse_database_hosts(database_url))), "127.0.0.1"
+    )

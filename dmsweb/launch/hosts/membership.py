@@ -30,7 +30,7 @@ class Membership:
         return bool(self.peer_id)
 
 
-def file_of(home: Home) -> Path:
+def get_membership_path(home: Home) -> Path:
     """Return the path of the file."""
     return home.path("secrets", "hosts.json")
 
@@ -38,14 +38,14 @@ def file_of(home: Home) -> Path:
 def read(home: Home) -> Membership | None:
     """Return the membership of a home; None in a site with one host."""
     try:
-        return Membership(**json.loads(file_of(home).read_text()))
+        return Membership(**json.loads(get_membership_path(home).read_text()))
     except (FileNotFoundError, NotADirectoryError):
         return None
 
 
 def write(home: Home, membership: Membership) -> None:
     """Store the membership, unless the home has one. A running supervisor notices it, and starts its elector."""
-    write_private(file_of(home), json.dumps(asdict(membership)))
+    write_private(get_membership_path(home), json.dumps(asdict(membership)))
 
 
 def is_host(home: Home) -> bool:

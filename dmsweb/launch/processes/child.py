@@ -20,14 +20,14 @@ from pathlib import Path
 from typing import IO, Any
 
 from capabilities.config.numbers import NUMBERS
-from dmsweb.launch.processes.forking import PR_SET_PDEATHSIG, Forkable, Forked, die_with
-from dmsweb.launch.processes.table import start_ticks
+from dmsweb.launch.processes.forking import PR_SET_PDEATHSIG, ForkedProcess, ForkServerClient, die_with_parent
+from dmsweb.launch.processes.table import read_start_ticks
 
 _libc = ctypes.CDLL(None)
 
 
 @dataclass(frozen=True, slots=True)
-class Recipe:
+class ProcessRecipe:
     """How to start a process. With `wants_keys` it gets the unlocked keys through a pipe (DMS_KEYS_FD)."""
 
     name: str
@@ -42,13 +42,13 @@ class Recipe:
 
 
 @dataclass(slots=True)
-class Child:
+class SupervisedProcess:
     """A supervised process and its history. Times are seconds of the monotonic clock."""
 
-    recipe: Recipe
+    recipe: ProcessRecipe
     state: str = "waiting"
     restarts: int = 0
-    process: subprocess.Popen[bytes] | Forked | None = None
+    process: subprocess.Popen[bytes] | ForkedProcess | None = None
     started_at: float = 0.0
     next_start_at: float = 0.0
     backoff_s: float = field(default_factory=lambda: NUMBERS.restart_backoff_s)
@@ -59,11 +59,11 @@ class Child:
         """The pid of the process, or None if it does not run."""
         return self.process.pid if self.process else None
 
-    def start(self, now: float, keys: Mapping[str, str], forkable: Forkable | None = None) -> None:
+    def start(self, now: float, keys: Mapping[str, str], forkable: ForkServerClient | None = None) -> None:
         """Start the process, which appends its output to its log; as a fork of `forkable` if possible."""
         descriptors = dict(self.recipe.descriptors)
         if self.recipe.wants_keys:
-            descriptors["DMS_KEYS_FD"] = _pipe_with(json.dumps(dict(keys)).encode())
+            descriptors["DMS_KEYS_FD"] = _create_filled_pipe(json.dumps(dict(keys)).encode())
         with self.recipe.log.open("ab") as log:
             if forkable is not None and self.recipe.program:
                 name = f"dms-{self.recipe.name}"
@@ -71,13 +71,13 @@ class Child:
                     name, self.recipe.program, self.recipe.environment, log.fileno(), descriptors
                 )
             if self.process is None:
-                self.process = self._run(log, descriptors)
+                self.process = self._spawn(log, descriptors)
         if self.recipe.wants_keys:
             os.close(descriptors["DMS_KEYS_FD"])
         self.started_at = now
         self.state = "starting"
 
-    def _run(self, log: IO[bytes], descriptors: Mapping[str, int]) -> subprocess.Popen[bytes]:
+    def _spawn(self, log: IO[bytes], descriptors: Mapping[str, int]) -> subprocess.Popen[bytes]:
         numbers = {name: str(number) for name, number in descriptors.items()}
         supervisor = os.getpid()
         return subprocess.Popen(
@@ -88,7 +88,7 @@ class Child:
             stderr=subprocess.STDOUT,
             pass_fds=tuple(descriptors.values()),
             process_group=0,
-            preexec_fn=lambda: die_with(supervisor),  # noqa: PLW1509 - the supervisor has one thread
+            preexec_fn=lambda: die_with_parent(supervisor),  # noqa: PLW1509 - the supervisor has one thread
         )
 
     def poll(self, now: float) -> bool:
@@ -109,7 +109,7 @@ class Child:
         self.backoff_s = min(self.backoff_s * 2, NUMBERS.restart_backoff_max_s)
         return True
 
-    def due(self, now: float) -> bool:
+    def is_restart_due(self, now: float) -> bool:
         """Say whether it is time to restart the process."""
         return self.state == "restarting" and now >= self.next_start_at
 
@@ -124,7 +124,7 @@ class Child:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(self.process.pid, signal.SIGKILL)
 
-    def gone(self) -> bool:
+    def reap_if_exited(self) -> bool:
         """Say whether the process has ended, and mark it as stopped then."""
         if self.process:
             code = self.process.poll()
@@ -142,12 +142,12 @@ class Child:
             "pid": self.pid,
             "state": self.state,
             "restarts": self.restarts,
-            "start_ticks": start_ticks(self.pid) if self.pid else None,
+            "start_ticks": read_start_ticks(self.pid) if self.pid else None,
             "last_exit": self.last_exit,
         }
 
 
-def _pipe_with(content: bytes) -> int:
+def _create_filled_pipe(content: bytes) -> int:
     """Return the reading end of a closed pipe with `content`, which must fit into its 64 KiB."""
     reader, writer = os.pipe()
     try:
@@ -157,7 +157,7 @@ def _pipe_with(content: bytes) -> int:
     return reader
 
 
-def own_parent_death_signal(wanted: Callable[[], bool]) -> None:
+def set_parent_death_signal(wanted: Callable[[], bool]) -> None:
     """If `wanted()` is true, have the kernel send SIGTERM to this process when its parent ends."""
     if wanted():
         _libc.prctl(PR_SET_PDEATHSIG, signal.SIGTERM)

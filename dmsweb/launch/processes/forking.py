@@ -1,6 +1,6 @@
 """Processes of a site that are forked from one that has loaded its code, so that they start sooner and share memory.
 
-`Forkable` is the supervisor's end, `serve` that of the loaded process. A forked process becomes the supervisor's own
+`ForkServerClient` is the supervisor's end, `serve` that of the loaded process. A forked process becomes the supervisor's own
 child. It differs from one started by `python -m` in where its loaded code comes from. Its command line stays
 that of the loaded process, so it gets a name of its own, which `ps -e` and `top` show.
 """
@@ -29,7 +29,7 @@ DESCRIPTORS_MAX = 8
 _libc = ctypes.CDLL(None)
 
 
-class Forked:
+class ForkedProcess:
     """A forked process, with the part of `subprocess.Popen` that the supervisor uses."""
 
     def __init__(self, pid: int) -> None:
@@ -57,7 +57,7 @@ class Forked:
             os.kill(self.pid, signal.SIGTERM)
 
 
-class Forkable:
+class ForkServerClient:
     """A process that has loaded the site's code and forks when asked."""
 
     def __init__(self, connection: socket.socket) -> None:
@@ -71,7 +71,7 @@ class Forkable:
         environment: Mapping[str, str],
         log: int,
         descriptors: Mapping[str, int],
-    ) -> Forked | None:
+    ) -> ForkedProcess | None:
         """Run `program`, a module and its arguments, in a fork called `name`; None when that cannot be done.
 
         `descriptors`: open files by the variables in which the program finds their numbers.
@@ -87,8 +87,8 @@ class Forkable:
         _libc.prctl(PR_SET_CHILD_SUBREAPER, 1)
         try:
             socket.send_fds(self._connection, [json.dumps(message).encode()], [log, *descriptors.values()])
-            answer = self._connection.recv(MESSAGE_MAX)
-            return Forked(int(answer)) if answer else None
+            response = self._connection.recv(MESSAGE_MAX)
+            return ForkedProcess(int(response)) if response else None
         except OSError:
             return None
         finally:
@@ -99,8 +99,8 @@ class Forkable:
         self._connection.close()
 
 
-def serve(connection: socket.socket, begin: Callable[[], None] = lambda: None) -> None:
-    """Fork as asked until the supervisor closes its end. In a fork, call `begin`, become the program, never return."""
+def serve_fork_requests(connection: socket.socket, after_fork: Callable[[], None] = lambda: None) -> None:
+    """Fork as asked until the supervisor closes its end. In a fork, call `after_fork`, become the program, never return."""
     if threading.active_count() > 1:
         return  # a fork would have their locks and not them
     gc.collect()
@@ -119,7 +119,7 @@ def serve(connection: socket.socket, begin: Callable[[], None] = lambda: None) -
             for end in (reader, writer):
                 os.close(end)
             connection.close()
-            _become(json.loads(message), files, begin)
+            _run_forked_program(json.loads(message), files, after_fork)
         # Told only now: from here on the fork is the supervisor's child.
         os.waitpid(between, 0)
         connection.send(os.read(reader, MESSAGE_MAX))
@@ -127,35 +127,35 @@ def serve(connection: socket.socket, begin: Callable[[], None] = lambda: None) -
             os.close(file)
 
 
-def _become(asked: Mapping[str, Any], files: list[int], begin: Callable[[], None]) -> None:
-    while os.getppid() != asked["parent"]:  # until the process between has ended
-        if not _exists(asked["parent"]):
+def _run_forked_program(request: Mapping[str, Any], files: list[int], after_fork: Callable[[], None]) -> None:
+    while os.getppid() != request["parent"]:  # until the process between has ended
+        if not _process_exists(request["parent"]):
             os._exit(1)
         time.sleep(0.001)
-    die_with(asked["parent"])
+    die_with_parent(request["parent"])
     os.setpgid(0, 0)
     with suppress(OSError):  # /proc may be read-only
-        Path("/proc/self/comm").write_text(asked["name"])
+        Path("/proc/self/comm").write_text(request["name"])
     log, *descriptors = files
     for number in (1, 2):
         os.dup2(log, number)
     os.close(log)
-    os.environ.update(asked["environment"])
-    os.environ.update(zip(asked["variables"], map(str, descriptors), strict=True))
-    module, *sys.argv[1:] = asked["program"]
-    begin()
+    os.environ.update(request["environment"])
+    os.environ.update(zip(request["variables"], map(str, descriptors), strict=True))
+    module, *sys.argv[1:] = request["program"]
+    after_fork()
     runpy.run_module(module, run_name="__main__", alter_sys=True)
     sys.exit(0)
 
 
-def die_with(parent: int) -> None:
+def die_with_parent(parent: int) -> None:
     """In a child: let the kernel kill it when its parent dies. Exit if the parent died before."""
     _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
         os._exit(1)
 
 
-def _exists(pid: int) -> bool:
+def _process_exists(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except ProcessLookupError:

@@ -9,7 +9,7 @@ from pathlib import Path
 from node.logger.rules.lines import extract_log_message
 
 
-def rotate(log: Path, max_bytes: int) -> bool:
+def rotate_log(log: Path, max_bytes: int) -> bool:
     """Move the content to `.1` if the file is larger than `max_bytes`; return True if it was.
 
     The process keeps the file open for appending. Therefore the content is copied and the file truncated.
@@ -30,7 +30,7 @@ def rotate(log: Path, max_bytes: int) -> bool:
     return True
 
 
-def last_line(log: Path) -> str:
+def read_last_log_line(log: Path) -> str:
     """Return the last line that is not empty, for an error message."""
     try:
         with log.open("rb") as file:

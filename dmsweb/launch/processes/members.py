@@ -22,7 +22,7 @@ SUPERVISED = "DMS_SUPERVISED"
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class UnsupervisedProcess:
     """One process. `migrations` is the hash of those that its code has, and `url` the address of a web process.
 
     `name` is web, worker, beat or worker+beat. `master` is the pid of a process that would replace this one when it
@@ -40,10 +40,10 @@ class Member:
     @property
     def visible(self) -> bool:
         """Whether the pid means this process here. In another container it means another one, or none."""
-        return table.start_ticks(self.pid) == self.start_ticks
+        return table.read_start_ticks(self.pid) == self.start_ticks
 
     @property
-    def head(self) -> int:
+    def controlling_pid(self) -> int:
         """The pid that stops this process for good. That of a master which was killed may be another's by now."""
         with suppress(OSError):
             if f"\nPPid:\t{self.master}\n" in Path(f"/proc/{self.pid}/status").read_text():
@@ -51,19 +51,24 @@ class Member:
         return self.pid
 
 
-def supervised() -> bool:
+def is_supervised() -> bool:
     """Say whether a supervisor has started this process."""
     return SUPERVISED in os.environ
 
 
-def enter(home: Home, name: str, migrations: str) -> Path:
+def register_process(home: Home, name: str, migrations: str) -> Path:
     """Record this process until it ends, or until its file is deleted; return that file."""
     import multiprocessing  # imported here because the command line only reads records
 
     master = multiprocessing.parent_process()
     pid = os.getpid()
-    member = Member(
-        name, pid, table.start_ticks(pid), get_release_version(), migrations, master.pid if master else None
+    member = UnsupervisedProcess(
+        name,
+        pid,
+        table.read_start_ticks(pid),
+        get_release_version(),
+        migrations,
+        master.pid if master else None,
     )
     folder = home.path("run", "members")
     folder.mkdir(mode=0o700, exist_ok=True)
@@ -75,13 +80,13 @@ def enter(home: Home, name: str, migrations: str) -> Path:
     return draft.rename(draft.with_suffix(".json"))
 
 
-def listens(file: Path, url: str) -> None:
+def record_listen_url(file: Path, url: str) -> None:
     """Add the address to the record of a web process. The text grows in one write, and the lock stays with the file."""
     with file.open("r+") as opened:
         opened.write(json.dumps(table.read_json(file) | {"url": url}))
 
 
-def lives(file: Path) -> bool:
+def is_process_alive(file: Path) -> bool:
     """Say whether the process of this file runs. Delete the file if it does not."""
     with suppress(FileNotFoundError), file.open() as opened:
         try:
@@ -92,24 +97,32 @@ def lives(file: Path) -> bool:
     return False
 
 
-def living(home: Home) -> list[Member]:
+def list_live_processes(home: Home) -> list[UnsupervisedProcess]:
     """Return the processes that run, the oldest first."""
-    documents = [table.read_json(file) for file in home.path("run", "members").glob("*.json") if lives(file)]
+    documents = [
+        table.read_json(file) for file in home.path("run", "members").glob("*.json") if is_process_alive(file)
+    ]
     # A later release may describe its processes with more.
-    found = [Member(*(one[field.name] for field in fields(Member))) for one in documents if one]
-    return sorted(found, key=lambda member: member.start_ticks or 0)
+    processes = [
+        UnsupervisedProcess(*(document[field.name] for field in fields(UnsupervisedProcess)))
+        for document in documents
+        if document
+    ]
+    return sorted(processes, key=lambda member: member.start_ticks or 0)
 
 
-def site_urls(home: Home) -> list[str]:
+def list_site_urls(home: Home) -> list[str]:
     """Return the addresses at which web processes of the site listen now, the supervisor's first.
 
     A killed process leaves its files. Another program may have the port by now, and must not be taken for the site.
     """
-    site = table.read_json(home.path("run", "site.json")) if table.running_pid(home) is not None else {}
-    urls = [site.get("url"), *(member.url for member in living(home))]
+    site = (
+        table.read_json(home.path("run", "site.json")) if table.find_supervisor_pid(home) is not None else {}
+    )
+    urls = [site.get("url"), *(member.url for member in list_live_processes(home))]
     return list(dict.fromkeys(str(url).rstrip("/") for url in urls if url))
 
 
-def site_runs(home: Home) -> bool:
+def is_site_running(home: Home) -> bool:
     """Say whether any process of the site runs."""
-    return table.running_pid(home) is not None or bool(living(home))
+    return table.find_supervisor_pid(home) is not None or bool(list_live_processes(home))

@@ -10,11 +10,11 @@ from pathlib import Path
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import INSTALLED, ROOT
 from dmsweb.home import Home
-from dmsweb.launch import shared
-from dmsweb.launch.broker import broker_command, broker_program
-from dmsweb.launch.processes.child import Recipe
+from dmsweb.launch import site_addresses
+from dmsweb.launch.broker import build_broker_command, locate_broker_program
+from dmsweb.launch.processes.child import ProcessRecipe
 from dmsweb.launch.processes.members import SUPERVISED
-from dmsweb.launch.report import StartFault
+from dmsweb.launch.report import StartupError
 
 NETWORK = "network"
 PROCESSES_MAX = 64
@@ -23,7 +23,7 @@ WEB = "dmsweb.launch.web"
 WORKER = ("-A", "dmsweb", "worker", "--without-gossip", "--without-mingle", "--heartbeat-interval=10")
 
 
-def site_environment(home: Home, bind: str, port: int) -> dict[str, str]:
+def build_site_environment(home: Home, bind: str, port: int) -> dict[str, str]:
     """Return the environment variables that every process of the site needs."""
     hosts = [
         part for part in (os.environ.get("DMS_ALLOWED_HOSTS", ""), bind) if part not in ("", "0.0.0.0", "::")
@@ -44,52 +44,57 @@ def site_environment(home: Home, bind: str, port: int) -> dict[str, str]:
     }
 
 
-def metrics_folder(home: Home) -> Path:
+def get_metrics_folder(home: Home) -> Path:
     """Return the folder in which the processes store their metrics."""
     return home.path("run", "metrics")
 
 
-def broker_recipe(home: Home, environment: dict[str, str]) -> Recipe | None:
+def build_broker_recipe(home: Home, environment: dict[str, str]) -> ProcessRecipe | None:
     """Return the embedded Redis, or None if the site uses another one (REDIS_URL)."""
     if os.environ.get("REDIS_URL") or os.environ.get("REDIS_URL_FILE"):
         return None
     try:
-        command = broker_command(broker_program(), home, NUMBERS.redis_max_memory_bytes)
-    except ValueError as fault:
-        raise StartFault(
-            str(fault), "or remove the setting: then only processes on this machine can connect"
+        command = build_broker_command(locate_broker_program(), home, NUMBERS.redis_max_memory_bytes)
+    except ValueError as error:
+        raise StartupError(
+            str(error), "or remove the setting: then only processes on this machine can connect"
         ) from None
-    return Recipe("redis", command, environment, home.path("log", "redis.log"))
+    return ProcessRecipe("redis", command, environment, home.path("log", "redis.log"))
 
 
-def fence_recipe(home: Home) -> Recipe:
+def build_fence_recipe(home: Home) -> ProcessRecipe:
     """Return the process that fences this machine's executions while no worker runs."""
-    environment = site_environment(home, "", 0) | shared.missing(home)
-    return Recipe("fence", _python("dmsweb.launch.hosts.fence"), environment, home.path("log", "fence.log"))
+    environment = build_site_environment(home, "", 0) | site_addresses.load_unset_variables(home)
+    return ProcessRecipe(
+        "fence",
+        _build_python_command("dmsweb.launch.hosts.fence"),
+        environment,
+        home.path("log", "fence.log"),
+    )
 
 
-def names(kind: str, count: int) -> list[str]:
-    """Return the names of `count` processes of a kind: `web`, `web-2`, and so on. Raises StartFault."""
+def list_process_names(kind: str, count: int) -> list[str]:
+    """Return the names of `count` processes of a kind: `web`, `web-2`, and so on. Raises StartupError."""
     if not 1 <= count <= PROCESSES_MAX:
-        raise StartFault(
+        raise StartupError(
             f"DMS_{kind.upper()}_PROCESSES is {count}", f"set it to a number from 1 to {PROCESSES_MAX}"
         )
     return [kind, *(f"{kind}-{number}" for number in range(2, count + 1))]
 
 
-def kind_of(name: str) -> str:
+def parse_process_kind(name: str) -> str:
     """Return the kind of the process with this name."""
     return name.partition("-")[0]
 
 
-def web_recipe(
+def build_web_recipe(
     home: Home, environment: dict[str, str], listener: socket.socket, node_id: str, name: str
-) -> Recipe:
+) -> ProcessRecipe:
     """Return a web process. All of them accept connections from the same listening socket."""
-    return Recipe(
+    return ProcessRecipe(
         name,
-        _python(WEB),
-        {**environment, **_own(home, name), "DMS_NODE_ID": node_id},
+        _build_python_command(WEB),
+        {**environment, **_build_process_variables(home, name), "DMS_NODE_ID": node_id},
         home.path("log", f"{name}.log"),
         wants_keys=True,
         descriptors={"DMS_LISTEN_FD": listener.fileno()},
@@ -97,35 +102,44 @@ def web_recipe(
     )
 
 
-def worker_recipe(home: Home, environment: dict[str, str], node_id: str, name: str, *options: str) -> Recipe:
+def build_worker_recipe(
+    home: Home, environment: dict[str, str], node_id: str, name: str, *options: str
+) -> ProcessRecipe:
     """Return a Celery worker with these further options. Several nodes may run on machines of the same name."""
-    program = ("celery", "--quiet", *_workdir(), *WORKER, f"--hostname={name}.{node_id[:8]}@%h", *options)
-    return Recipe(
+    program = (
+        "celery",
+        "--quiet",
+        *_build_workdir_option(),
+        *WORKER,
+        f"--hostname={name}.{node_id[:8]}@%h",
+        *options,
+    )
+    return ProcessRecipe(
         name,
-        _python(*program),
-        {**environment, **_own(home, name)},
+        _build_python_command(*program),
+        {**environment, **_build_process_variables(home, name)},
         home.path("log", f"{name}.log"),
         wants_keys=True,
         program=program,
     )
 
 
-def _workdir() -> list[str]:
+def _build_workdir_option() -> list[str]:
     """Return the option that leaves the current folder if Celery, which looks there first, would find other code."""
     shadowed = any(
-        Path(room).exists() for room in ("dmsweb", "workers", "deployments", "node", "capabilities")
+        Path(package).exists() for package in ("dmsweb", "workers", "deployments", "node", "capabilities")
     )
     return [f"--workdir={ROOT}"] if shadowed and Path.cwd() != ROOT else []
 
 
-def _own(home: Home, name: str) -> dict[str, str]:
-    return {"DMS_PROCESS": name, "DMS_ALIVE_FILE": str(alive_file(home, name))}
+def _build_process_variables(home: Home, name: str) -> dict[str, str]:
+    return {"DMS_PROCESS": name, "DMS_ALIVE_FILE": str(get_alive_path(home, name))}
 
 
-def alive_file(home: Home, name: str) -> Path:
+def get_alive_path(home: Home, name: str) -> Path:
     """Return the file into which the process `name` writes its pid when it is ready."""
     return home.path("run", f"{name}.alive")
 
 
-def _python(*program: str) -> list[str]:
+def _build_python_command(*program: str) -> list[str]:
     return [sys.executable, "-P", "-m", *program]

@@ -52,7 +52,7 @@ def take_lock(home: Home) -> IO[str] | None:
     return file
 
 
-def running_pid(home: Home) -> int | None:
+def find_supervisor_pid(home: Home) -> int | None:
     """Return the pid of the supervisor that holds the lock, or None if the site is down.
 
     Raises PermissionError if the home belongs to another user, because the lock cannot be checked then.
@@ -73,7 +73,7 @@ def running_pid(home: Home) -> int | None:
     return None
 
 
-def start_ticks(pid: int) -> int | None:
+def read_start_ticks(pid: int) -> int | None:
     """Return the start time of a process in clock ticks since boot. With the pid it identifies the process."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
@@ -83,7 +83,7 @@ def start_ticks(pid: int) -> int | None:
     return None if fields[0] == "Z" else int(fields[19])
 
 
-def pss_bytes(pid: int) -> int:
+def read_pss_bytes(pid: int) -> int:
     """Return the proportional set size of a process, 0 if it cannot be read."""
     try:
         with Path(f"/proc/{pid}/smaps_rollup").open() as lines:
@@ -95,16 +95,16 @@ def pss_bytes(pid: int) -> int:
     return 0
 
 
-def memory_bytes(pid: int) -> int:
+def read_pss_with_children(pid: int) -> int:
     """Return the proportional set size of a process and of those that its main thread has started, such as beat."""
     try:
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
     except OSError:
         children = []
-    return pss_bytes(pid) + sum(pss_bytes(int(child)) for child in children)
+    return read_pss_bytes(pid) + sum(read_pss_bytes(int(child)) for child in children)
 
 
-def end_leftovers(home: Home) -> list[int]:
+def kill_leftover_processes(home: Home) -> list[int]:
     """Kill the processes that an earlier supervisor left; return their pids.
 
     Pid and start time tell them from other processes.
@@ -112,7 +112,7 @@ def end_leftovers(home: Home) -> list[int]:
     ended = []
     for entry in read_json(home.path("run", "processes.json")).get("processes", []):
         pid, ticks = entry.get("pid"), entry.get("start_ticks")
-        if pid and ticks and start_ticks(pid) == ticks:
+        if pid and ticks and read_start_ticks(pid) == ticks:
             with contextlib.suppress(OSError):
                 os.killpg(pid, signal.SIGKILL)
                 ended.append(pid)

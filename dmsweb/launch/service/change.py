@@ -31,7 +31,7 @@ DATA = ("-P", "-m", "dmsweb.launch.service.site_data")
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class DesiredService:
     """The command of the service: `dms ARGUMENTS` of the release in `folder`, with these environment variables."""
 
     folder: Path
@@ -41,7 +41,7 @@ class Wanted:
 
 
 @dataclass(frozen=True, slots=True)
-class Before:
+class ServiceSnapshot:
     """The service before the change. Members are None where there was none."""
 
     unit: str | None
@@ -50,61 +50,66 @@ class Before:
     running: bool
 
     @classmethod
-    def read(cls) -> Before:
+    def read(cls) -> ServiceSnapshot:
         """Return the present state."""
-        return cls(_text(places.UNIT), _text(places.SETTINGS), release.current(), unit.running())
+        return cls(
+            _read_if_exists(places.UNIT),
+            _read_if_exists(places.SETTINGS),
+            release.find_current(),
+            unit.is_running(),
+        )
 
 
-def apply(wanted: Wanted, say: Callable[[str], object]) -> None:
+def apply(desired: DesiredService, report: Callable[[str], object]) -> None:
     """Make the change and wait until the service is ready. After any failure, raise Refusal or OSError."""
-    before = Before.read()
-    known = places.settings() or unit.environment()
-    data = places.HOME.path("db", "dms.sqlite3").exists() or "DATABASE_URL" in known
-    held = before.running and _site_data(before.folder, "extend", ABSENT_S, say)
-    moves = data and "DATABASE_URL" in wanted.settings and "DATABASE_URL" not in known
+    before = ServiceSnapshot.read()
+    current_settings = places.read_settings() or unit.read_environment()
+    data = places.HOME.path("db", "dms.sqlite3").exists() or "DATABASE_URL" in current_settings
+    held = before.running and _notify_peers_of_absence(before.folder, "extend", ABSENT_S, report)
+    moves = data and "DATABASE_URL" in desired.settings and "DATABASE_URL" not in current_settings
     saved = False
-    with _signals(_interrupt, signal.SIGTERM, signal.SIGHUP):
+    with _override_signals(_interrupt, signal.SIGTERM, signal.SIGHUP):
         try:
             unit.stop()
             if held:  # before the copy, to which a failure goes back
-                _site_data(before.folder, "hold", ABSENT_S, say)
+                _notify_peers_of_absence(before.folder, "hold", ABSENT_S, report)
             # Another host may write meanwhile, and to go back to a copy would lose that.
-            if data and "worker" not in wanted.arguments and not membership.is_host(places.HOME):
-                say("copying the databases")
-                _require(wanted.folder, "save", COPY)
+            if data and "worker" not in desired.arguments and not membership.is_host(places.HOME):
+                report("copying the databases")
+                _run_site_data_step(desired.folder, "save", COPY)
                 saved = True
             if moves:
-                say("moving the data to PostgreSQL")
-                _move(wanted)
-            release.switch(wanted.folder)
-            places.settings_write(wanted.settings)
-            places.UNIT.write_text(unit.text(wanted.arguments, wanted.what))
-            unit.start(say)
-        except BaseException as fault:
+                report("moving the data to PostgreSQL")
+                _move_to_postgresql(desired)
+            release.activate(desired.folder)
+            places.write_settings(desired.settings)
+            places.UNIT.write_text(unit.render_unit(desired.arguments, desired.what))
+            unit.start(report)
+        except BaseException as error:
             if not before.running and not saved:
                 unit.stop()
                 # The address of a database that the site has never reached must not bind the next attempt.
-                is_new = "DATABASE_URL" in wanted.settings and "DATABASE_URL" not in known
+                is_new = "DATABASE_URL" in desired.settings and "DATABASE_URL" not in current_settings
                 if is_new and not places.HOME.path(*record.FILE).exists():
-                    _put_back(places.SETTINGS, before.settings)
+                    _restore_file(places.SETTINGS, before.settings)
                 raise
-            why = str(fault) or "interrupted"
-            say(f"this failed, and the service goes back: {why}")
-            with _signals(signal.SIG_IGN, signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-                _back(before, wanted.folder if saved else None, say)
+            reason = str(error) or "interrupted"
+            report(f"this failed, and the service goes back: {reason}")
+            with _override_signals(signal.SIG_IGN, signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                _roll_back(before, desired.folder if saved else None, report)
             raise Refusal(
                 "change_failed",
-                f"{why}; the service {'runs' if before.running else 'is'} as before, with its data",
+                f"{reason}; the service {'runs' if before.running else 'is'} as before, with its data",
                 status=500,
                 hint="nothing is lost; correct the reason and try again",
-            ) from fault
+            ) from error
     if moves:
         for file in places.HOME.path("db").glob("*.sqlite3*"):
             file.unlink()
 
 
 @contextmanager
-def _signals(handler: Any, *numbers: signal.Signals) -> Iterator[None]:
+def _override_signals(handler: Any, *numbers: signal.Signals) -> Iterator[None]:
     """Handle these signals so for a while."""
     before = {number: signal.signal(number, handler) for number in numbers}
     try:
@@ -119,52 +124,54 @@ def _interrupt(*_: object) -> None:
     raise KeyboardInterrupt
 
 
-def _move(wanted: Wanted) -> None:
+def _move_to_postgresql(desired: DesiredService) -> None:
     """Copy all rows to PostgreSQL, from SQLite databases with the tables of the wanted release."""
     try:
-        _require(wanted.folder, "migrate", "-")
-        _require(wanted.folder, "save", MOVING)
-        _require(wanted.folder, "move", MOVING, DATABASE_URL=wanted.settings["DATABASE_URL"])
+        _run_site_data_step(desired.folder, "migrate", "-")
+        _run_site_data_step(desired.folder, "save", MOVING)
+        _run_site_data_step(desired.folder, "move", MOVING, DATABASE_URL=desired.settings["DATABASE_URL"])
     finally:
         shutil.rmtree(MOVING, ignore_errors=True)
 
 
-def _back(before: Before, loader: Path | None, say: Callable[[str], object]) -> None:
+def _roll_back(before: ServiceSnapshot, loader: Path | None, report: Callable[[str], object]) -> None:
     unit.stop()
-    _put_back(places.UNIT, before.unit)
-    _put_back(places.SETTINGS, before.settings)
+    _restore_file(places.UNIT, before.unit)
+    _restore_file(places.SETTINGS, before.settings)
     if before.folder:
-        release.switch(before.folder)
+        release.activate(before.folder)
     if loader:
-        if "DATABASE_URL" not in places.settings():
+        if "DATABASE_URL" not in places.read_settings():
             places.HOME.path("db", "postgresql").unlink(missing_ok=True)
-        _require(loader, "load", COPY)
+        _run_site_data_step(loader, "load", COPY)
     if before.running:
-        unit.start(say)
+        unit.start(report)
 
 
-def _require(folder: Path, what: str, argument: object, **more: str) -> None:
-    done = places.as_user(folder / "bin" / "python", *DATA, what, str(argument), **more)
-    if done.returncode:
-        raise OSError((done.stderr.strip() or "no message").splitlines()[-1])
+def _run_site_data_step(folder: Path, action: str, argument: object, **more: str) -> None:
+    completed = places.run_as_service_user(folder / "bin" / "python", *DATA, action, str(argument), **more)
+    if completed.returncode:
+        raise OSError((completed.stderr.strip() or "no message").splitlines()[-1])
 
 
-def _site_data(folder: Path | None, what: str, argument: object, say: Callable[[str], object]) -> bool:
+def _notify_peers_of_absence(
+    folder: Path | None, action: str, argument: object, report: Callable[[str], object]
+) -> bool:
     """Have the old release tell other sites, because it knows the tables; return whether it could."""
     if folder is None:
         return False
-    done = places.as_user(folder / "bin" / "python", *DATA, what, str(argument))
-    for name in done.stdout.split("\n") if not done.returncode else ():
+    completed = places.run_as_service_user(folder / "bin" / "python", *DATA, action, str(argument))
+    for name in completed.stdout.split("\n") if not completed.returncode else ():
         if name:
-            say(f"{name} does not answer: work there that may be placed anew could end meanwhile")
-    return not done.returncode
+            report(f"{name} does not answer: work there that may be placed anew could end meanwhile")
+    return not completed.returncode
 
 
-def _text(path: Path) -> str | None:
+def _read_if_exists(path: Path) -> str | None:
     return path.read_text() if path.exists() else None
 
 
-def _put_back(path: Path, text: str | None) -> None:
+def _restore_file(path: Path, text: str | None) -> None:
     if text is None:
         path.unlink(missing_ok=True)
     else:

@@ -14,8 +14,8 @@ from typing import Any
 
 from capabilities.rules.product import DMS, INSTALLED
 from capabilities.rules.refusal import Refusal
-from dmsweb.launch import affected_work, control, shared
-from dmsweb.launch.assets import assets
+from dmsweb.launch import affected_work, control, site_addresses
+from dmsweb.launch.assets import update_static_assets
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import change, places, postgresql, publication, release, unit
 
@@ -34,7 +34,7 @@ exec {command} "$@"
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class InstallOptions:
     """The options of an installation. `address`: where other machines reach this one; `link` invites it to a site."""
 
     address: str = ""
@@ -45,50 +45,61 @@ class Options:
     database: str = ""
 
 
-def install(options: Options, say: Callable[[str], None]) -> dict[str, Any]:
+def install(options: InstallOptions, report: Callable[[str], None]) -> dict[str, Any]:
     """Install the service or change its options; return its address and, for a new site, a login link."""
-    _check()
-    _account(say)
-    folder = _release(say)
+    _require_root_and_systemd()
+    _ensure_service_user(report)
+    folder = _copy_release(report)
     if options.link:
-        return _worker(options, folder, say)
-    settings = {**(places.settings() or unit.environment()), "DMS_HOME": str(places.HOME.root)}
+        return _install_worker_node(options, folder, report)
+    settings = {**(places.read_settings() or unit.read_environment()), "DMS_HOME": str(places.HOME.root)}
     arguments = ["up", "--port", str(options.port)]
     if options.address:
-        settings["DATABASE_URL"] = _database(options, settings, say)
+        settings["DATABASE_URL"] = _ensure_database(options, settings, report)
         settings["DMS_BROKER_LISTEN"] = f"{options.address}:{BROKER_PORT}"
         if "DMS_PUBLIC_URL" not in settings:
             settings["DMS_TLS"] = "self"
         arguments += ["--bind", options.address]
-    change.apply(change.Wanted(folder, arguments, "site", settings), say)
-    _finish(settings, say)
-    status = control.status(places.HOME)
-    return {"url": status["url"], "login": _login_link(), "release": folder.name, **_containers()}
+    change.apply(change.DesiredService(folder, arguments, "site", settings), report)
+    _install_command_and_publish(settings, report)
+    status = control.read_site_status(places.HOME)
+    return {
+        "url": status["url"],
+        "login": _create_login_link(),
+        "release": folder.name,
+        **_describe_missing_docker(),
+    }
 
 
-def _database(options: Options, settings: Mapping[str, str], say: Callable[[str], None]) -> str:
+def _ensure_database(
+    options: InstallOptions, settings: Mapping[str, str], report: Callable[[str], None]
+) -> str:
     """Return the address of the database that the site shares; make one on this machine unless it has another."""
-    known = settings.get("DATABASE_URL", "")
-    if options.database and (fault := shared.database_fault(options.database)):
+    current_url = settings.get("DATABASE_URL", "")
+    if options.database and (problem := site_addresses.describe_database_problem(options.database)):
         raise Refusal(
-            "not_shared", fault, hint=f"write {shared.DATABASE_HINT.partition('=')[2]} into the file"
+            "not_shared",
+            problem,
+            hint=f"write {site_addresses.DATABASE_HINT.partition('=')[2]} into the file",
         )
-    if options.database and known not in ("", options.database):
+    if options.database and current_url not in ("", options.database):
         hint = f"stop the service, copy it with pg_dump and pg_restore, and change DATABASE_URL in {places.SETTINGS}"
         raise Refusal("home_in_use", "the site has another PostgreSQL database", status=409, hint=hint)
-    if options.database or ("DMS_BROKER_LISTEN" in settings and known and not postgresql.is_own(settings)):
-        return options.database or known
-    return postgresql.ensure(options.address, postgresql.password_in(known), say)
+    if options.database or (
+        "DMS_BROKER_LISTEN" in settings and current_url and not postgresql.is_managed_database(settings)
+    ):
+        return options.database or current_url
+    return postgresql.ensure_database(options.address, postgresql.extract_role_password(current_url), report)
 
 
-def upgrade(say: Callable[[str], None]) -> dict[str, Any]:
+def upgrade(report: Callable[[str], None]) -> dict[str, Any]:
     """Bring the installed service to the release of this command. Its other machines follow by themselves."""
-    _check()
+    _require_root_and_systemd()
     text = places.UNIT.read_text() if places.UNIT.exists() else ""
     line = next((line for line in text.splitlines() if line.startswith("ExecStart=")), "")
-    if not line or release.current() is None:
+    if not line or release.find_current() is None:
         raise Refusal("not_installed", "no service is installed here", status=404, hint=f"sudo {DMS} install")
-    before, folder = release.current(), _release(say)
+    before, folder = release.find_current(), _copy_release(report)
     if folder == before:
         raise Refusal(
             "same_release",
@@ -97,54 +108,59 @@ def upgrade(say: Callable[[str], None]) -> dict[str, Any]:
             hint="first install the new package, or update the checkout, and run the command from there",
         )
     arguments = line.split()[1:]
-    settings = places.settings()
+    settings = places.read_settings()
     change.apply(
-        change.Wanted(folder, arguments, "worker node" if "worker" in arguments else "site", settings), say
+        change.DesiredService(
+            folder, arguments, "worker node" if "worker" in arguments else "site", settings
+        ),
+        report,
     )
-    _finish(settings, say)
-    release.tidy()
+    _install_command_and_publish(settings, report)
+    release.delete_old_releases()
     return {
         "release": folder.name,
         "before": before.name if before else "",
-        "url": control.status(places.HOME)["url"],
+        "url": control.read_site_status(places.HOME)["url"],
     }
 
 
 def preview_uninstall(*, purge: bool) -> list[str]:
     """Return a warning about each piece of work that needs the service of this machine."""
-    _check()
+    _require_root_and_systemd()
     python = places.CURRENT / "bin" / "python"
     if not (places.UNIT.exists() and python.exists()):
         return []
     options = [affected_work.PURGE] if purge else []
-    return affected_work.read_warnings(places.as_user(python, *affected_work.ARGUMENTS, *options))
+    return affected_work.read_warnings(places.run_as_service_user(python, *affected_work.ARGUMENTS, *options))
 
 
-def uninstall(say: Callable[[str], None], *, purge: bool) -> dict[str, Any]:
+def uninstall(report: Callable[[str], None], *, purge: bool) -> dict[str, Any]:
     """Remove the service and its code. With `purge`, also its data, its workloads, its database and its user."""
-    _check()
+    _require_root_and_systemd()
     if not places.UNIT.exists():
         raise Refusal(
             "not_installed", "no service is installed here", status=404, hint="there is nothing to remove"
         )
-    has_left = (shared.kept(places.HOME) is not None or membership.is_host(places.HOME)) and _leave()
+    has_left = (
+        site_addresses.load_addresses(places.HOME) is not None or membership.is_host(places.HOME)
+    ) and _leave_site()
     unit.stop()
     if purge:
-        say("ending the workloads of this machine")
-        done = places.as_user(places.CURRENT / "bin" / "python", "-P", "-c", CLEARING)
-        if done.returncode:
-            say(f"some workloads may remain: {done.stderr.strip()[-300:]}")
+        report("ending the workloads of this machine")
+        completed = places.run_as_service_user(places.CURRENT / "bin" / "python", "-P", "-c", CLEARING)
+        if completed.returncode:
+            report(f"some workloads may remain: {completed.stderr.strip()[-300:]}")
     places.UNIT.unlink()
     unit.systemctl("daemon-reload")
-    settings = places.settings()
+    settings = places.read_settings()
     places.COMMAND.unlink(missing_ok=True)
     _delete(places.CODE)
     if purge:
-        if not has_left and postgresql.is_own(settings):
-            postgresql.remove()
+        if not has_left and postgresql.is_managed_database(settings):
+            postgresql.drop_database()
         shutil.rmtree(places.SETTINGS.parent, ignore_errors=True)
         _delete(places.HOME.root)
-        places.run(["userdel", places.USER], "removing the user")
+        places.run_system_command(["userdel", places.USER], "removing the user")
     return {"purged": purge, "home": "" if purge else str(places.HOME.root)}
 
 
@@ -159,23 +175,23 @@ def _delete(folder: Path) -> None:
         folder.rmdir()
 
 
-def _check() -> None:
+def _require_root_and_systemd() -> None:
     if os.geteuid():
         raise Refusal("needs_root", "a service can only be installed by root", hint=f"sudo {DMS} install")
-    unit.check()
+    unit.require_systemd()
 
 
-def _account(say: Callable[[str], None]) -> None:
+def _ensure_service_user(report: Callable[[str], None]) -> None:
     import grp
     import pwd
 
     try:
         pwd.getpwnam(places.USER)
     except KeyError:
-        say(f"creating the user {places.USER}")
+        report(f"creating the user {places.USER}")
         home = str(places.HOME.root)
         options = ["--system", "--user-group", "--home-dir", home, "--shell", "/usr/sbin/nologin"]
-        places.run(["useradd", *options, places.USER], "creating the user")
+        places.run_system_command(["useradd", *options, places.USER], "creating the user")
     # Without the group, containers are not possible. It gives the service root's power over this machine.
     for group in ("docker", "kvm"):
         try:
@@ -183,19 +199,21 @@ def _account(say: Callable[[str], None]) -> None:
         except KeyError:
             continue
         if places.USER not in members:
-            places.run(["usermod", "-aG", group, places.USER], "changing the user's groups")
+            places.run_system_command(["usermod", "-aG", group, places.USER], "changing the user's groups")
     places.HOME.root.mkdir(mode=0o700, parents=True, exist_ok=True)
-    places.own(places.HOME.root)
+    places.chown_to_service_user(places.HOME.root)
 
 
-def _release(say: Callable[[str], None]) -> Path:
+def _copy_release(report: Callable[[str], None]) -> Path:
     if not INSTALLED:
-        assets(say)
-    return release.copy(say)
+        update_static_assets(report)
+    return release.copy_running_release(report)
 
 
-def _worker(options: Options, folder: Path, say: Callable[[str], None]) -> dict[str, Any]:
-    from dmsweb.cli.launch.redeem import redeem
+def _install_worker_node(
+    options: InstallOptions, folder: Path, report: Callable[[str], None]
+) -> dict[str, Any]:
+    from dmsweb.cli.launch.redeem import redeem_worker_invitation
 
     if control.has_site(places.HOME):
         raise Refusal(
@@ -205,45 +223,45 @@ def _worker(options: Options, folder: Path, say: Callable[[str], None]) -> dict[
             hint=f"sudo {DMS} uninstall --purge deletes it; sudo {DMS} backup FILE saves it before",
         )
     places.HOME.create()
-    site = redeem(options.link, say, places.HOME)
-    shared.keep(places.HOME, site)
-    publication.trust(site.database_url)
-    places.own(places.HOME.root)
+    site = redeem_worker_invitation(options.link, report, places.HOME)
+    site_addresses.save_addresses(places.HOME, site)
+    publication.trust_release_signer(site.database_url)
+    places.chown_to_service_user(places.HOME.root)
     node = options.node or socket.gethostname().partition(".")[0]
-    settings = {"DMS_HOME": str(places.HOME.root), **places.settings()}
-    change.apply(change.Wanted(folder, ["worker", "--node", node], "worker node", settings), say)
-    _finish({}, say)
-    status = control.status(places.HOME)
-    found = release.current()
+    settings = {"DMS_HOME": str(places.HOME.root), **places.read_settings()}
+    change.apply(change.DesiredService(folder, ["worker", "--node", node], "worker node", settings), report)
+    _install_command_and_publish({}, report)
+    status = control.read_site_status(places.HOME)
+    current_release = release.find_current()
     return {
         "node": status["node"],
         "did": status["did"],
-        "release": found.name if found else "",
-        **_containers(),
+        "release": current_release.name if current_release else "",
+        **_describe_missing_docker(),
     }
 
 
-def _finish(settings: Mapping[str, str], say: Callable[[str], None]) -> None:
+def _install_command_and_publish(settings: Mapping[str, str], report: Callable[[str], None]) -> None:
     """Put the command on the path, and offer the release to the site's other machines."""
     places.COMMAND.write_text(
         COMMAND.format(settings=places.SETTINGS, command=places.CURRENT / "bin" / "dms")
     )
     places.COMMAND.chmod(0o755)
-    present = release.current()
+    present = release.find_current()
     if "DATABASE_URL" in settings and present:
-        say("offering the release to the other machines of the site")
-        publication.publish(settings["DATABASE_URL"], present)
+        report("offering the release to the other machines of the site")
+        publication.publish_release(settings["DATABASE_URL"], present)
 
 
-def _login_link() -> str:
-    done = places.as_user(places.CURRENT / "bin" / "dms", "user", "login-link", "--json")
+def _create_login_link() -> str:
+    completed = places.run_as_service_user(places.CURRENT / "bin" / "dms", "user", "login-link", "--json")
     try:
-        return str(json.loads(done.stdout)["login_url"])
+        return str(json.loads(completed.stdout)["login_url"])
     except (ValueError, KeyError):
         return ""
 
 
-def _containers() -> dict[str, str]:
+def _describe_missing_docker() -> dict[str, str]:
     """Return why the node can run no containers, if so."""
     import grp
 
@@ -256,14 +274,14 @@ def _containers() -> dict[str, str]:
     return {}
 
 
-def _leave() -> bool:
+def _leave_site() -> bool:
     """Take this machine out of its site; return False if it is the last host, with which the site ends."""
-    done = places.as_user(places.CURRENT / "bin" / "dms", "worker", "leave", "--json")
-    if done.returncode:
+    completed = places.run_as_service_user(places.CURRENT / "bin" / "dms", "worker", "leave", "--json")
+    if completed.returncode:
         try:
-            problem = json.loads(done.stdout)
+            problem = json.loads(completed.stdout)
         except ValueError:
-            problem = {"detail": done.stderr.strip()[-300:]}
+            problem = {"detail": completed.stderr.strip()[-300:]}
         if problem.get("type") == "urn:dms:problem:last_host":
             return False
         raise Refusal(

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from dmsweb.home import SERVICE, Home
-from dmsweb.launch.processes.forking import die_with
+from dmsweb.launch.processes.forking import die_with_parent
 
 USER = "dms"
 HOME = Home(SERVICE)
@@ -24,7 +24,7 @@ COMMAND = Path("/usr/local/bin/dms")
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
-def settings() -> dict[str, str]:
+def read_settings() -> dict[str, str]:
     """Return the environment variables of the service."""
     try:
         lines = SETTINGS.read_text().splitlines()
@@ -34,7 +34,7 @@ def settings() -> dict[str, str]:
     return {name.strip(): " ".join(shlex.split(value)) for name, _, value in pairs}
 
 
-def settings_write(values: Mapping[str, str]) -> None:
+def write_settings(values: Mapping[str, str]) -> None:
     """Store the variables, in a form that systemd and the shell both read. Only root and the service may see them."""
     SETTINGS.parent.mkdir(parents=True, exist_ok=True)
     fresh = SETTINGS.with_suffix(".new")
@@ -47,27 +47,27 @@ def settings_write(values: Mapping[str, str]) -> None:
     fresh.replace(SETTINGS)
 
 
-def environment() -> dict[str, str]:
+def build_environment() -> dict[str, str]:
     """Return the whole environment for a command on the service's site."""
-    return {"PATH": PATH, "LANG": "C.UTF-8", **settings(), "DMS_HOME": str(HOME.root)}
+    return {"PATH": PATH, "LANG": "C.UTF-8", **read_settings(), "DMS_HOME": str(HOME.root)}
 
 
-def as_user(*command: str | Path, **more: str) -> subprocess.CompletedProcess[str]:
+def run_as_service_user(*command: str | Path, **more: str) -> subprocess.CompletedProcess[str]:
     """Run a command as the service's user, with the service's settings and those in `more`; it ends with this one."""
     caller = os.getpid()
     return subprocess.run(
         [str(part) for part in command],
-        env={**environment(), **more},
+        env={**build_environment(), **more},
         cwd="/",
         capture_output=True,
         text=True,
         check=False,
-        preexec_fn=lambda: die_with(caller),  # noqa: PLW1509 - this process has one thread
-        **identity(),
+        preexec_fn=lambda: die_with_parent(caller),  # noqa: PLW1509 - this process has one thread
+        **build_user_arguments(),
     )
 
 
-def identity() -> dict[str, Any]:
+def build_user_arguments() -> dict[str, Any]:
     """Return the arguments with which `subprocess` starts a process as the service's user."""
     if os.geteuid():
         return {}
@@ -77,7 +77,7 @@ def identity() -> dict[str, Any]:
 
 def become_owner(home: Home) -> None:
     """If root works on the home of the service, go on as its user: files of root would stop the site."""
-    if os.geteuid() or not home.of_service or not home.root.exists():
+    if os.geteuid() or not home.is_service_home or not home.root.exists():
         return
     owner = home.root.stat().st_uid
     if owner:
@@ -87,17 +87,19 @@ def become_owner(home: Home) -> None:
         os.setuid(owner)
 
 
-def own(folder: Path) -> None:
+def chown_to_service_user(folder: Path) -> None:
     """Give a folder and everything in it to the service's user."""
     subprocess.run(["chown", "-R", "--no-dereference", f"{USER}:{USER}", str(folder)], check=True)
 
 
-def run(command: Sequence[str], what: str) -> str:
+def run_system_command(command: Sequence[str], what: str) -> str:
     """Run a command of the system as root; return its output, or raise OSError that says what failed and why."""
-    done = subprocess.run(
+    completed = subprocess.run(
         command, capture_output=True, text=True, check=False, env={**os.environ, "LC_ALL": "C"}
     )
-    if done.returncode:
-        last = (done.stderr.strip() or done.stdout.strip() or f"exit code {done.returncode}").splitlines()
+    if completed.returncode:
+        last = (
+            completed.stderr.strip() or completed.stdout.strip() or f"exit code {completed.returncode}"
+        ).splitlines()
         raise OSError(f"{what} failed: {' '.join(last[-3:])}")
-    return done.stdout.strip()
+    return completed.stdout.strip()

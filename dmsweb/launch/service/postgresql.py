@@ -33,7 +33,7 @@ URL = re.compile(
 )
 
 
-def ensure(address: str, password: str, say: Callable[[str], object]) -> str:
+def ensure_database(address: str, password: str, report: Callable[[str], object]) -> str:
     """Make a database that other machines reach at `address`; return its URL.
 
     `password` is that of an earlier installation, or empty. Other databases stay as they are.
@@ -43,31 +43,37 @@ def ensure(address: str, password: str, say: Callable[[str], object]) -> str:
     except ValueError:
         hint = "give an address of this machine"
         raise Refusal("bad_address", f"{address} is not an IP address", hint=hint) from None
-    _install(say)
-    say("preparing PostgreSQL")
+    _install(report)
+    report("preparing PostgreSQL")
     password = password or secrets.token_hex(24)
-    if NAME not in _ask("SELECT rolname FROM pg_roles").split():
-        _ask(f"CREATE ROLE {NAME} LOGIN")
+    if NAME not in _run_sql("SELECT rolname FROM pg_roles").split():
+        _run_sql(f"CREATE ROLE {NAME} LOGIN")
     # Only on standard input: every user of the machine can read command lines.
-    _ask(f"SET password_encryption = 'scram-sha-256'; ALTER ROLE {NAME} LOGIN PASSWORD '{password}'")
-    if NAME not in _ask("SELECT datname FROM pg_database").split():
-        _ask(f"CREATE DATABASE {NAME} OWNER {NAME} ENCODING 'UTF8' TEMPLATE template0")
-    encrypted = _ask("SHOW ssl") == "on"
-    if _listen(address) | _allow(login_rules(address, encrypted=encrypted)) | _more_connections():
-        places.run(["systemctl", "restart", "postgresql"], "restarting PostgreSQL")
+    _run_sql(f"SET password_encryption = 'scram-sha-256'; ALTER ROLE {NAME} LOGIN PASSWORD '{password}'")
+    if NAME not in _run_sql("SELECT datname FROM pg_database").split():
+        _run_sql(f"CREATE DATABASE {NAME} OWNER {NAME} ENCODING 'UTF8' TEMPLATE template0")
+    encrypted = _run_sql("SHOW ssl") == "on"
+    if (
+        _add_listen_address(address)
+        | _add_hba_rules(build_hba_rules(address, encrypted=encrypted))
+        | _raise_connection_limit()
+    ):
+        places.run_system_command(["systemctl", "restart", "postgresql"], "restarting PostgreSQL")
     host = f"[{address}]" if ":" in address else address
-    return f"postgresql://{NAME}:{password}@{host}:{_ask('SHOW port')}/{NAME}?sslmode=" + (
+    return f"postgresql://{NAME}:{password}@{host}:{_run_sql('SHOW port')}/{NAME}?sslmode=" + (
         "require" if encrypted else "disable"
     )
 
 
-def login_rules(address: str, *, encrypted: bool) -> list[str]:
+def build_hba_rules(address: str, *, encrypted: bool) -> list[str]:
     """Return the lines of pg_hba.conf for the networks of this machine, and for the private range of its `address`."""
-    sources = ["samenet", *(str(one) for one in PRIVATE if ip_address(address) in one)]
-    return [f"{'hostssl' if encrypted else 'host'} {NAME} {NAME} {one} scram-sha-256" for one in sources]
+    sources = ["samenet", *(str(network) for network in PRIVATE if ip_address(address) in network)]
+    return [
+        f"{'hostssl' if encrypted else 'host'} {NAME} {NAME} {source} scram-sha-256" for source in sources
+    ]
 
 
-def missed_its_address(url: str, wait_s: float = ADDRESS_WAIT_S) -> bool:
+def has_missed_address(url: str, wait_s: float = ADDRESS_WAIT_S) -> bool:
     """Say whether nothing listens at the host of `url` although this machine has that address, or gets it in time."""
     parts = urlsplit(url)
     host, until = parts.hostname or "", time.monotonic() + wait_s
@@ -83,34 +89,36 @@ def missed_its_address(url: str, wait_s: float = ADDRESS_WAIT_S) -> bool:
 
 def main() -> None:
     """Restart a PostgreSQL that started before the site's address existed: it never tries that address again."""
-    if is_own(places.settings()) and missed_its_address(places.settings()["DATABASE_URL"]):
-        places.run(["systemctl", "try-restart", "postgresql"], "restarting PostgreSQL")
+    if is_managed_database(places.read_settings()) and has_missed_address(
+        places.read_settings()["DATABASE_URL"]
+    ):
+        places.run_system_command(["systemctl", "try-restart", "postgresql"], "restarting PostgreSQL")
 
 
-def is_own(settings: Mapping[str, str]) -> bool:
+def is_managed_database(settings: Mapping[str, str]) -> bool:
     """Say whether the service's settings name the database that `ensure` has made on this machine."""
     url, own = settings.get("DATABASE_URL", ""), settings.get("DMS_BROKER_LISTEN", "").rpartition(":")[0]
-    made = URL.fullmatch(url)
-    if made is None or made["host"].strip("[]") != own.strip("[]"):
+    match = URL.fullmatch(url)
+    if match is None or match["host"].strip("[]") != own.strip("[]"):
         return False
     # `ensure` keeps a password that somebody has chosen. With it, another port is taken for another server.
-    return made["port"] == "5432" or re.fullmatch("[0-9a-f]{48}", made["password"]) is not None
+    return match["port"] == "5432" or re.fullmatch("[0-9a-f]{48}", match["password"]) is not None
 
 
-def password_in(url: str) -> str:
+def extract_role_password(url: str) -> str:
     """Return the password of the role that `ensure` made, or an empty text."""
     parts = urlsplit(url)
     return parts.password or "" if parts.username == NAME else ""
 
 
-def remove() -> None:
+def drop_database() -> None:
     """Delete the database and its role."""
     if shutil.which("psql"):
-        _ask(f"DROP DATABASE IF EXISTS {NAME}")
-        _ask(f"DROP ROLE IF EXISTS {NAME}")
+        _run_sql(f"DROP DATABASE IF EXISTS {NAME}")
+        _run_sql(f"DROP ROLE IF EXISTS {NAME}")
 
 
-def _install(say: Callable[[str], object]) -> None:
+def _install(report: Callable[[str], object]) -> None:
     if not shutil.which("psql"):
         if not shutil.which("apt-get"):
             raise Refusal(
@@ -118,25 +126,29 @@ def _install(say: Callable[[str], object]) -> None:
                 "several machines need a PostgreSQL, and this machine has none",
                 hint="install PostgreSQL 13 or later with its client, start it, and run this command again",
             )
-        say("installing PostgreSQL")
-        places.run(["apt-get", "install", "--yes", "--quiet", "postgresql"], "installing PostgreSQL")
-    _cluster(say)
-    places.run(["systemctl", "start", "postgresql"], "starting PostgreSQL")
+        report("installing PostgreSQL")
+        places.run_system_command(
+            ["apt-get", "install", "--yes", "--quiet", "postgresql"], "installing PostgreSQL"
+        )
+    _ensure_cluster(report)
+    places.run_system_command(["systemctl", "start", "postgresql"], "starting PostgreSQL")
 
 
-def _cluster(say: Callable[[str], object]) -> None:
+def _ensure_cluster(report: Callable[[str], object]) -> None:
     """Make a cluster where Debian's packages have none: an administrator can install them so, or remove it."""
-    if not shutil.which("pg_lsclusters") or places.run(
+    if not shutil.which("pg_lsclusters") or places.run_system_command(
         ["pg_lsclusters", "--no-header"], "finding PostgreSQL"
     ):
         return
-    say("creating a PostgreSQL cluster")
+    report("creating a PostgreSQL cluster")
     version = max(Path("/usr/lib/postgresql").iterdir(), key=lambda folder: int(folder.name)).name
-    places.run(["pg_createcluster", "--locale", "C.UTF-8", version, "main"], "creating the cluster")
+    places.run_system_command(
+        ["pg_createcluster", "--locale", "C.UTF-8", version, "main"], "creating the cluster"
+    )
 
 
-def _ask(statement: str) -> str:
-    done = subprocess.run(
+def _run_sql(statement: str) -> str:
+    completed = subprocess.run(
         ["psql", "-XAtq", "-v", "ON_ERROR_STOP=1", "-d", ADMIN],
         input=statement,
         user=ADMIN,
@@ -147,14 +159,14 @@ def _ask(statement: str) -> str:
         text=True,
         check=False,
     )
-    if done.returncode:
-        raise Refusal("postgresql_failed", f"PostgreSQL refuses: {done.stderr.strip()}", status=500)
-    return done.stdout.strip()
+    if completed.returncode:
+        raise Refusal("postgresql_failed", f"PostgreSQL refuses: {completed.stderr.strip()}", status=500)
+    return completed.stdout.strip()
 
 
-def _allow(wanted: list[str]) -> bool:
+def _add_hba_rules(wanted: list[str]) -> bool:
     """Add the rules that pg_hba.conf lacks; return whether there were any."""
-    file = Path(_ask("SHOW hba_file"))
+    file = Path(_run_sql("SHOW hba_file"))
     new = [rule for rule in wanted if rule not in file.read_text().splitlines()]
     if new:
         with file.open("a") as rules:
@@ -162,20 +174,20 @@ def _allow(wanted: list[str]) -> bool:
     return bool(new)
 
 
-def _more_connections() -> bool:
+def _raise_connection_limit() -> bool:
     """Raise PostgreSQL's limit to `CONNECTIONS`; return whether it was lower."""
-    lower = int(_ask("SHOW max_connections")) < CONNECTIONS
+    lower = int(_run_sql("SHOW max_connections")) < CONNECTIONS
     if lower:
-        _ask(f"ALTER SYSTEM SET max_connections = {CONNECTIONS}")
+        _run_sql(f"ALTER SYSTEM SET max_connections = {CONNECTIONS}")
     return lower
 
 
-def _listen(address: str) -> bool:
+def _add_listen_address(address: str) -> bool:
     """Let PostgreSQL listen on `address`, too; return whether that is new."""
-    present = [part.strip() for part in _ask("SHOW listen_addresses").split(",") if part.strip()]
+    present = [part.strip() for part in _run_sql("SHOW listen_addresses").split(",") if part.strip()]
     if address in present or "*" in present:
         return False
-    _ask(f"ALTER SYSTEM SET listen_addresses = '{','.join([*present, address])}'")
+    _run_sql(f"ALTER SYSTEM SET listen_addresses = '{','.join([*present, address])}'")
     return True
 
 

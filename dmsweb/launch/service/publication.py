@@ -26,17 +26,17 @@ from capabilities.key.rules.keys import PrivateKey, PublicKey
 from capabilities.rules.refusal import Refusal
 from dmsweb.database.address import DatabaseAddress
 from dmsweb.home import write_private
-from dmsweb.launch import shared
+from dmsweb.launch import site_addresses
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import places, release
 
 PART_BYTES = 4 << 20
-MAKE = (
+CREATE_TABLE = (
     "CREATE TABLE IF NOT EXISTS dms_release"
     " (name text, platform text, part integer, data bytea, signer text, signature bytea, PRIMARY KEY (name, part))"
 )
 # For a table from before releases were signed.
-WIDEN = (
+ADD_SIGNATURE_COLUMNS = (
     "ALTER TABLE dms_release ADD COLUMN IF NOT EXISTS signer text, ADD COLUMN IF NOT EXISTS signature bytea"
 )
 # The key with which this machine signs the releases of its site, and the one whose releases it takes.
@@ -44,100 +44,102 @@ SIGNING = places.SETTINGS.with_name("release.key")
 TRUSTED = places.SETTINGS.with_name("release.signer")
 
 
-def platform() -> str:
+def get_platform_tag() -> str:
     """Return what the compiled packages of a release need, such as `cpython-311-x86_64-linux-gnu`."""
     return str(sysconfig.get_config_var("SOABI"))
 
 
-def publish(url: str, folder: Path) -> None:
+def publish_release(url: str, folder: Path) -> None:
     """Store the packages of the release in `folder`, in place of an earlier release."""
-    key = _signing_key()
+    key = _ensure_signing_key()
     signer = key.public.peer_id()
-    with tempfile.TemporaryFile() as file, _connected(url) as connection:
-        connection.execute(MAKE)
-        connection.execute(WIDEN)
-        known = "SELECT 1 FROM dms_release WHERE name = %s AND signer = %s"
-        if connection.execute(known, [folder.name, signer]).fetchone():
+    with tempfile.TemporaryFile() as file, _connect(url) as connection:
+        connection.execute(CREATE_TABLE)
+        connection.execute(ADD_SIGNATURE_COLUMNS)
+        query = "SELECT 1 FROM dms_release WHERE name = %s AND signer = %s"
+        if connection.execute(query, [folder.name, signer]).fetchone():
             return
         with tarfile.open(fileobj=file, mode="w:gz", compresslevel=1) as tar:
-            tar.add(release.packages_of(folder), ".")
-        signature = key.sign(_signed(folder.name, platform(), file))
+            tar.add(release.get_site_packages(folder), ".")
+        signature = key.sign(_build_signed_text(folder.name, get_platform_tag(), file))
         connection.execute("DELETE FROM dms_release")
         for number, data in enumerate(iter(lambda: file.read(PART_BYTES), b"")):
             connection.execute(
                 "INSERT INTO dms_release VALUES (%s, %s, %s, %s, %s, %s)",
-                [folder.name, platform(), number, data, signer, signature],
+                [folder.name, get_platform_tag(), number, data, signer, signature],
             )
 
 
-def trust(url: str) -> None:
+def trust_release_signer(url: str) -> None:
     """Note the key that signs the releases of the site which this machine joins."""
     TRUSTED.unlink(missing_ok=True)
-    with _connected(url) as connection:
-        found = _offered(connection)
-    if found:
+    with _connect(url) as connection:
+        published = _find_published_release(connection)
+    if published:
         TRUSTED.parent.mkdir(parents=True, exist_ok=True)
-        TRUSTED.write_text(found[2])
+        TRUSTED.write_text(published[2])
 
 
-def follow(url: str, say: Callable[[str], object]) -> bool:
+def install_site_release(url: str, report: Callable[[str], object]) -> bool:
     """Bring this machine to the release of its site; return False if it has it already, or there is none for it.
 
     Raises Refusal if another key signed the release, or somebody changed it.
     """
-    with _connected(url) as connection, tempfile.TemporaryFile() as file:
+    with _connect(url) as connection, tempfile.TemporaryFile() as file:
         # The site publishes a release in one transaction, which locks the table. The snapshot must begin after its end.
-        _offered(connection)
+        _find_published_release(connection)
         connection.rollback()
         # All parts are then of the same release.
         connection.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
-        found = _offered(connection)
-        present = release.current()
-        if found is None or (present is not None and present.name == found[0]):
+        published = _find_published_release(connection)
+        present = release.find_current()
+        if published is None or (present is not None and present.name == published[0]):
             return False
-        name, needs, signer, signature = found
-        if needs != platform():
-            say(f"the site's release {name} is for {needs}, and this machine has {platform()}")
+        name, platform_tag, signer, signature = published
+        if platform_tag != get_platform_tag():
+            report(
+                f"the site's release {name} is for {platform_tag}, and this machine has {get_platform_tag()}"
+            )
             return False
-        say(f"taking release {name} from the site")
+        report(f"taking release {name} from the site")
         for (data,) in connection.execute(
             "SELECT data FROM dms_release WHERE name = %s ORDER BY part", [name]
         ):
             file.write(data)
-        _check(signer, _signed(name, needs, file), signature)
-        release.switch(release.unpack(name, lambda packages: _extract(file, packages)))
-    release.tidy()
+        _verify_signature(signer, _build_signed_text(name, platform_tag, file), signature)
+        release.activate(release.unpack(name, lambda packages: _extract(file, packages)))
+    release.delete_old_releases()
     return True
 
 
-def _connected(url: str) -> psycopg.Connection:
-    return psycopg.connect(make_conninfo(**DatabaseAddress.parse(url).libpq()))
+def _connect(url: str) -> psycopg.Connection:
+    return psycopg.connect(make_conninfo(**DatabaseAddress.parse(url).build_libpq_parameters()))
 
 
-def _offered(connection: psycopg.Connection) -> tuple[str, str, str, bytes] | None:
+def _find_published_release(connection: psycopg.Connection) -> tuple[str, str, str, bytes] | None:
     """Return name, platform, signer and signature of the site's release."""
     if connection.execute("SELECT to_regclass('dms_release')").fetchone() == (None,):
         return None
-    asked = connection.execute("SELECT name, platform, signer, signature FROM dms_release LIMIT 1")
-    return asked.fetchone()
+    cursor = connection.execute("SELECT name, platform, signer, signature FROM dms_release LIMIT 1")
+    return cursor.fetchone()
 
 
-def _signing_key() -> PrivateKey:
+def _ensure_signing_key() -> PrivateKey:
     if not SIGNING.exists():
         SIGNING.parent.mkdir(parents=True, exist_ok=True)
         write_private(SIGNING, PrivateKey.generate().marshal().hex())
     return PrivateKey.unmarshal(bytes.fromhex(SIGNING.read_text()))
 
 
-def _signed(name: str, needs: str, file: IO[bytes]) -> bytes:
+def _build_signed_text(name: str, platform_tag: str, file: IO[bytes]) -> bytes:
     """Return the text that is signed for the release in `file`, and rewind the file."""
     file.seek(0)
     digest = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[arg-type]
     file.seek(0)
-    return f"dms:release:{name}:{needs}:{digest}".encode()
+    return f"dms:release:{name}:{platform_tag}:{digest}".encode()
 
 
-def _check(signer: str, text: bytes, signature: bytes) -> None:
+def _verify_signature(signer: str, text: bytes, signature: bytes) -> None:
     trusted = TRUSTED.read_text() if TRUSTED.exists() else ""
     if signer != trusted or not PublicKey.from_peer_id(trusted).verify(text, signature):
         raise Refusal(
@@ -157,14 +159,14 @@ def _extract(file: IO[bytes], packages: Path) -> None:
 
 def main() -> None:
     """Follow the site of this machine."""
-    known = shared.kept(places.HOME)
+    addresses = site_addresses.load_addresses(places.HOME)
     # Any host may be the first with a new release, so each is upgraded by its operator.
-    if known is None or membership.is_host(places.HOME):
+    if addresses is None or membership.is_host(places.HOME):
         return
     try:
-        follow(known.database_url, print)
-    except (Refusal, psycopg.Error, OSError) as fault:
-        sys.exit(f"dms: {fault}")
+        install_site_release(addresses.database_url, print)
+    except (Refusal, psycopg.Error, OSError) as error:
+        sys.exit(f"dms: {error}")
 
 
 if __name__ == "__main__":

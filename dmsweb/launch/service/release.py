@@ -43,16 +43,16 @@ sys.exit(main())
 """
 
 
-def copy(say: Callable[[str], object]) -> Path:
+def copy_running_release(report: Callable[[str], object]) -> Path:
     """Copy the running code and its packages to the folder of this release, unless it exists; return the folder."""
-    own = dict(_own_files())
-    build = _digest(own)
+    own = dict(_iter_product_files())
+    build = _compute_build_hash(own)
     folder = RELEASES / f"{get_release_version()}-{build}"
     if folder.is_dir():
         return folder
-    say(f"copying release {folder.name} to {folder}")
-    with _making(folder) as packages:
-        for target, source in (*_packages(), *own.items()):
+    report(f"copying release {folder.name} to {folder}")
+    with _build_environment(folder) as packages:
+        for target, source in (*_iter_package_files(), *own.items()):
             place = packages / target
             place.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(source, place)
@@ -64,17 +64,17 @@ def unpack(name: str, fill: Callable[[Path], object]) -> Path:
     """Make the folder of the release `name`, whose packages `fill` puts into site-packages; return the folder."""
     folder = RELEASES / name
     if not folder.is_dir():
-        with _making(folder) as packages:
+        with _build_environment(folder) as packages:
             fill(packages)
     return folder
 
 
-def packages_of(folder: Path) -> Path:
+def get_site_packages(folder: Path) -> Path:
     """Return the site-packages of a release."""
     return next(folder.glob("lib/python*/site-packages"))
 
 
-def switch(folder: Path) -> None:
+def activate(folder: Path) -> None:
     """Let the service run this release from its next start on."""
     fresh = places.CODE / ".current.new"
     fresh.unlink(missing_ok=True)
@@ -82,23 +82,23 @@ def switch(folder: Path) -> None:
     fresh.replace(places.CURRENT)
 
 
-def current() -> Path | None:
+def find_current() -> Path | None:
     """Return the folder of the release that the service runs; None if there is none."""
     return places.CURRENT.resolve() if places.CURRENT.exists() else None
 
 
-def tidy() -> None:
+def delete_old_releases() -> None:
     """Delete old releases. The one that runs and the one before it stay."""
     folders = sorted(
         (path for path in RELEASES.glob("*") if path.is_dir()), key=lambda path: path.stat().st_mtime
     )
     for folder in folders[:-KEPT]:
-        if folder != current():
+        if folder != find_current():
             shutil.rmtree(folder, ignore_errors=True)
 
 
 @contextmanager
-def _making(folder: Path) -> Iterator[Path]:
+def _build_environment(folder: Path) -> Iterator[Path]:
     """Yield the site-packages of a new environment, which gets its name when it is complete and starts."""
     fresh = folder.with_name(f".{folder.name}")
     shutil.rmtree(fresh, ignore_errors=True)
@@ -106,25 +106,32 @@ def _making(folder: Path) -> Iterator[Path]:
     for parent in (places.CODE, RELEASES):
         parent.chmod(0o755)
     try:
-        places.run([_python(), "-m", "venv", "--without-pip", str(fresh)], "creating the virtual environment")
-        packages = packages_of(fresh)
+        places.run_system_command(
+            [_locate_shared_python(), "-m", "venv", "--without-pip", str(fresh)],
+            "creating the virtual environment",
+        )
+        packages = get_site_packages(fresh)
         yield packages
         command = fresh / "bin" / "dms"
         command.write_text(SCRIPT.format(python=folder / "bin" / "python"))
         command.chmod(0o755)
         python = str(fresh / "bin" / "python")
-        places.run([python, "-m", "compileall", "-q", str(packages / "dmsweb")], "compiling the release")
+        places.run_system_command(
+            [python, "-m", "compileall", "-q", str(packages / "dmsweb")], "compiling the release"
+        )
         # The service cannot write compiled files later. Some packages have files for other versions of Python.
         subprocess.run([python, "-m", "compileall", "-qq", str(packages)], check=False)
         # The modes of the sources and the umask do not matter.
-        places.run(["chmod", "-R", "u=rwX,go=rX", str(fresh)], "opening the release to the service")
-        places.run([python, "-P", "-m", "dmsweb", "--version"], "starting the release")
+        places.run_system_command(
+            ["chmod", "-R", "u=rwX,go=rX", str(fresh)], "opening the release to the service"
+        )
+        places.run_system_command([python, "-P", "-m", "dmsweb", "--version"], "starting the release")
         fresh.rename(folder)
     finally:
         shutil.rmtree(fresh, ignore_errors=True)
 
 
-def _python() -> str:
+def _locate_shared_python() -> str:
     """Return a Python of this version that the service's user can run: one below /root or a home is closed to it.
 
     Which packages a lock file means depends on the whole version: 3.11.2 needs one that 3.11.3 does not.
@@ -132,15 +139,15 @@ def _python() -> str:
     name = f"python{sys.version_info[0]}.{sys.version_info[1]}"
     for path in (os.path.realpath(sys.executable), f"/usr/bin/{name}", f"/usr/local/bin/{name}"):
         with suppress(OSError):
-            found = subprocess.run(
+            probe = subprocess.run(
                 [path, "-c", "import sys; print(sys.version)"],
                 capture_output=True,
                 text=True,
                 check=False,
                 cwd="/",
-                **places.identity(),
+                **places.build_user_arguments(),
             )
-            if found.stdout.strip() == sys.version:
+            if probe.stdout.strip() == sys.version:
                 return path
     raise Refusal(
         "no_python",
@@ -149,20 +156,20 @@ def _python() -> str:
     )
 
 
-def _own_files() -> Iterator[tuple[str, Path]]:
+def _iter_product_files() -> Iterator[tuple[str, Path]]:
     """Yield the files of the product by their places in site-packages."""
     if INSTALLED:
-        yield from _below(ROOT.parent, "dmsweb")
+        yield from _iter_files_under(ROOT.parent, "dmsweb")
         return
     # The same table tells hatchling what goes into a wheel.
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     wheel = project["tool"]["hatch"]["build"]["targets"]["wheel"]
     table = {name: name for name in wheel["packages"]} | wheel["force-include"]
     for name, target in {**table, "staticfiles": STATIC}.items():
-        yield from _below(ROOT / name, target)
+        yield from _iter_files_under(ROOT / name, target)
 
 
-def _below(source: Path, target: str) -> Iterator[tuple[str, Path]]:
+def _iter_files_under(source: Path, target: str) -> Iterator[tuple[str, Path]]:
     if source.is_file():
         yield target, source
         return
@@ -172,21 +179,21 @@ def _below(source: Path, target: str) -> Iterator[tuple[str, Path]]:
             yield str(PurePath(target, inside)), path
 
 
-def _packages() -> Iterator[tuple[str, Path]]:
+def _iter_package_files() -> Iterator[tuple[str, Path]]:
     """Yield the files of the locked packages that are installed here. Scripts outside of site-packages stay behind."""
     for lock in LOCKS:
         for name in LOCKED.findall((ROOT / lock).read_text(encoding="utf-8")):
             try:
-                found = metadata.distribution(name)
+                distribution = metadata.distribution(name)
             except metadata.PackageNotFoundError:  # a package for another system, or for the optional network
                 continue
-            for file in found.files or ():
-                path = Path(str(found.locate_file(file)))
+            for file in distribution.files or ():
+                path = Path(str(distribution.locate_file(file)))
                 if ".." not in file.parts and path.is_file():
                     yield str(file), path
 
 
-def _digest(files: dict[str, Path]) -> str:
+def _compute_build_hash(files: dict[str, Path]) -> str:
     """Return a hash that is the same for all checkouts of a commit.
 
     The manifest stands for the static files: it has the hash of each, and lacks those left from earlier commits.

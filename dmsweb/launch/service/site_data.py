@@ -19,7 +19,7 @@ from pathlib import Path
 import django
 
 
-def main(what: str, argument: str) -> None:
+def main(action: str, argument: str) -> None:
     """Do one piece of work; a Refusal ends the process with its text."""
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
     django.setup()
@@ -34,25 +34,25 @@ def main(what: str, argument: str) -> None:
         "move": _move,
     }
     try:
-        work[what](argument)
+        work[action](argument)
     except Refusal as refusal:
         sys.exit(refusal.detail)
 
 
 def _save(folder: str) -> None:
     from capabilities.rules.refusal import Refusal
-    from dmsweb.backup.databases import snapshot
-    from dmsweb.setup.hosts import has_several
+    from dmsweb.backup.databases import dump_databases
+    from dmsweb.setup.hosts import has_several_hosts
     from dmsweb.setup.upgrade import DRAFT
 
     # The service could not start, and to go back to the copy would undo what the hosts have written meanwhile.
-    if has_several():
+    if has_several_hosts():
         raise Refusal("not_elected", "the site has several hosts, and this home has no part in that")
     draft = Path(folder).with_name(DRAFT)
     shutil.rmtree(draft, ignore_errors=True)
     draft.mkdir(mode=0o700, parents=True)
     try:
-        snapshot(draft)
+        dump_databases(draft)
         shutil.rmtree(folder, ignore_errors=True)
         draft.rename(folder)
     finally:
@@ -63,15 +63,15 @@ def _load(folder: str) -> None:
     from django.conf import settings
     from django.db import connections
 
-    from dmsweb.backup.databases import OFFERED, load, vendor
+    from dmsweb.backup.databases import OFFERED, get_database_vendor, load_database_dump
 
-    if vendor() == "postgresql":
+    if get_database_vendor() == "postgresql":
         connection = connections["default"]
         # pg_restore replaces the tables in the copy, and would leave those that the newer release has added.
         with connection.cursor() as cursor:
             for table in set(connection.introspection.table_names(cursor)) - {OFFERED}:
                 cursor.execute(f"DROP TABLE {connection.ops.quote_name(table)} CASCADE")
-        load(Path(folder))
+        load_database_dump(Path(folder))
         return
     for file in Path(folder).iterdir():
         place = settings.DMS_HOME.path("db", file.name)
@@ -99,9 +99,9 @@ def _migrate(_: str) -> None:
 
 
 def _move(folder: str) -> None:
-    from dmsweb.database.moving import move
+    from dmsweb.database.sqlite_import import copy_sqlite_to_postgresql
 
-    move(Path(folder))
+    copy_sqlite_to_postgresql(Path(folder))
 
 
 if __name__ == "__main__":

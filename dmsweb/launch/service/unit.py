@@ -13,7 +13,7 @@ from dmsweb.launch import control
 from dmsweb.launch.service import places
 
 NAME = "dms"
-LOOK_S = 0.3
+POLL_S = 0.3
 RESTARTS_MAX = 3
 SYSTEMD = Path("/run/systemd/system")
 # From this version on, systemd can start a unit again while a control group below it is left.
@@ -64,7 +64,7 @@ TimeoutStartSec=30min
 LISTEN = "ExecStartPre=-+{python} -P -m dmsweb.launch.service.postgresql\n"
 
 
-def check() -> None:
+def require_systemd() -> None:
     """Refuse a machine without systemd."""
     if not SYSTEMD.is_dir():
         raise Refusal(
@@ -74,12 +74,12 @@ def check() -> None:
         )
 
 
-def text(arguments: Sequence[str], what: str) -> str:
+def render_unit(arguments: Sequence[str], description: str) -> str:
     """Return the unit that runs `dms ARGUMENTS`. Sandboxes end with it, unless systemd can leave them alone."""
-    lasting = _version() >= SUBGROUPS
+    lasting = _read_systemd_version() >= SUBGROUPS
     before = FOLLOW if "worker" in arguments else LISTEN if "--bind" in arguments else ""
     return TEXT.format(
-        what=what,
+        what=description,
         weight=WEIGHT,
         user=places.USER,
         settings=places.SETTINGS,
@@ -90,42 +90,44 @@ def text(arguments: Sequence[str], what: str) -> str:
     )
 
 
-def environment() -> dict[str, str]:
+def read_environment() -> dict[str, str]:
     """Return the site's variables in a unit that somebody wrote by hand; it may name a database."""
-    pairs = shlex.split(_property("Environment")) if places.UNIT.exists() else []
-    found = {name: value for name, _, value in (pair.partition("=") for pair in pairs)}
-    return {name: value for name, value in found.items() if name != "PATH" and not name.startswith("PYTHON")}
+    pairs = shlex.split(_read_property("Environment")) if places.UNIT.exists() else []
+    variables = {name: value for name, _, value in (pair.partition("=") for pair in pairs)}
+    return {
+        name: value for name, value in variables.items() if name != "PATH" and not name.startswith("PYTHON")
+    }
 
 
 def systemctl(*arguments: str) -> str:
     """Run systemctl and return its output."""
-    return places.run(["systemctl", *arguments], f"systemctl {arguments[0]}")
+    return places.run_system_command(["systemctl", *arguments], f"systemctl {arguments[0]}")
 
 
-def running() -> bool:
+def is_running() -> bool:
     """Say whether systemd runs the service, or is about to."""
-    return places.UNIT.exists() and _property("ActiveState") in ("active", "activating", "reloading")
+    return places.UNIT.exists() and _read_property("ActiveState") in ("active", "activating", "reloading")
 
 
-def start(say: Callable[[str], object]) -> None:
+def start(report: Callable[[str], object]) -> None:
     """Start the service and wait until its site or worker is ready. Raise Refusal with its last words if it fails."""
     systemctl("daemon-reload")
-    if _property("ActiveState") == "failed":
+    if _read_property("ActiveState") == "failed":
         systemctl("reset-failed", NAME)
     systemctl("enable", "--quiet", NAME)
     systemctl("restart", NAME)
-    say("waiting until the service is ready")
-    while not control.status(places.HOME)["ready"]:
-        if _property("ActiveState") == "failed" or int(_property("NRestarts") or 0) >= RESTARTS_MAX:
-            said = _last_words()
+    report("waiting until the service is ready")
+    while not control.read_site_status(places.HOME)["ready"]:
+        if _read_property("ActiveState") == "failed" or int(_read_property("NRestarts") or 0) >= RESTARTS_MAX:
+            last_error = _read_last_error()
             systemctl("stop", NAME)
             raise Refusal(
                 "cannot_start",
-                f"the service does not start: {said}",
+                f"the service does not start: {last_error}",
                 status=500,
                 hint=f"journalctl -u {NAME}",
             )
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
 def stop() -> None:
@@ -134,12 +136,12 @@ def stop() -> None:
         systemctl("disable", "--quiet", "--now", NAME)
 
 
-def _property(name: str) -> str:
+def _read_property(name: str) -> str:
     return systemctl("show", "--value", "--property", name, NAME)
 
 
-def _last_words() -> str:
-    lines = places.run(
+def _read_last_error() -> str:
+    lines = places.run_system_command(
         ["journalctl", "-u", NAME, "-o", "cat", "-n", "20", "--no-pager"], "reading the journal"
     )
     # A refusal begins with the name of the command.
@@ -147,6 +149,6 @@ def _last_words() -> str:
     return refusals[-1] if refusals else f"{' '.join(lines.splitlines()[-3:])}"
 
 
-def _version() -> int:
-    found = re.search(r"systemd (\d+)", systemctl("--version"))
-    return int(found[1]) if found else 0
+def _read_systemd_version() -> int:
+    match = re.search(r"systemd (\d+)", systemctl("--version"))
+    return int(match[1]) if match else 0

@@ -20,9 +20,9 @@ from capabilities.people.services import list_team_ids
 from deployments.models import Deployment
 from deployments.rules.reasons import NONE_SO_LARGE
 from deployments.selectors import describe_access_denial, visible_to
-from dmsweb.pages.rules import left as bar_left
-from dmsweb.pages.wording.rules.terms import with_capital, without_groups
-from dmsweb.pages.wording.shown import LONG_ID, as_text, with_links
+from dmsweb.pages.rules import compute_lifetime_bar_length
+from dmsweb.pages.wording.rendering import LONG_ID, render_hint_html, render_hint_text
+from dmsweb.pages.wording.rules.terms import capitalize_unless_name, strip_group_prefixes
 from node.actors import invocation
 from node.capability.rules.money import HourlyTotal, parse_money_or_none
 from node.machine.rules.instances import to_public_allocation_id
@@ -66,14 +66,14 @@ def captured(content: SafeString) -> SafeString:
 def control(field: Any) -> SafeString:
     """Draw a form field of another package in the style of this site."""
     kind = getattr(field.field.widget, "input_type", "")
-    look = (
+    css_class = (
         "form-select"
         if kind == "select"
         else "form-check-input"
         if kind in {"checkbox", "radio"}
         else "form-control"
     )
-    drawn: SafeString = field.as_widget(attrs={"class": look})
+    drawn: SafeString = field.as_widget(attrs={"class": css_class})
     return drawn
 
 
@@ -124,27 +124,27 @@ def action(name: str) -> SafeString:
 @register.simple_tag(takes_context=True)
 def hint(context: template.Context, text: object) -> SafeString:
     """Write a hint or a reason with the terms of the pages, and with links in place of commands."""
-    shown = context.get("it")
+    deployment = context.get("it")
 
     def reader_may(path: str, key: str) -> bool:
-        named = isinstance(shown, Deployment) and key and shown.pk.startswith(key)
-        return may(context, path, shown if named else None)
+        is_named = isinstance(deployment, Deployment) and key and deployment.pk.startswith(key)
+        return may(context, path, deployment if is_named else None)
 
-    return with_links(str(text or ""), reader_may)
+    return render_hint_html(str(text or ""), reader_may)
 
 
 @register.filter
 @stringfilter
 def capital(text: str) -> str:
     """Begin a sentence with a capital letter. Unlike `capfirst`, this leaves a name as it is."""
-    return with_capital(text)
+    return capitalize_unless_name(text)
 
 
 @register.filter
 @stringfilter
 def ungrouped(text: str, groups: Container[str]) -> str:
     """Call the services in `groups` by their own names."""
-    return without_groups(text, groups)
+    return strip_group_prefixes(text, groups)
 
 
 @register.filter
@@ -157,7 +157,7 @@ def after(advice: str, reason: str) -> str:
 @register.filter
 def said(text: object) -> str:
     """Write a reason or a timeline line with the terms of the pages, as plain text."""
-    return as_text(str(text or ""))
+    return render_hint_text(str(text or ""))
 
 
 @register.filter
@@ -215,9 +215,9 @@ def short_id(value: object, label: str = "id") -> SafeString:
 
 @register.filter
 @stringfilter
-def middle(text: str, most: int) -> str:
-    """Shorten a name to `most` letters by leaving out its middle, because similar names differ at the end."""
-    return text if len(text) <= most else f"{text[: most // 2 - 1]}…{text[-(most // 2) :]}"
+def middle(text: str, max_length: int) -> str:
+    """Shorten a name to `max_length` letters by leaving out its middle, because similar names differ at the end."""
+    return text if len(text) <= max_length else f"{text[: max_length // 2 - 1]}…{text[-(max_length // 2) :]}"
 
 
 @register.filter
@@ -323,7 +323,7 @@ def cost(value: float | None, terms: dict[str, float]) -> SafeString:
 @register.filter
 def left(expires_at: datetime) -> float:
     """Return the length of the bar that shows the remaining lifetime."""
-    return bar_left(expires_at, timezone.now())
+    return compute_lifetime_bar_length(expires_at, timezone.now())
 
 
 @register.filter
@@ -349,7 +349,7 @@ def with_names(text: str, names: dict[str, str]) -> str:
 @register.filter
 def short_ids(text: object) -> str:
     """Shorten all ids of deployments, DIDs and peer ids in a text or path."""
-    return LONG_ID.sub(lambda found: shorten_id(found[0]), str(text))
+    return LONG_ID.sub(lambda match: shorten_id(match[0]), str(text))
 
 
 @register.filter

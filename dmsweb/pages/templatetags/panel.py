@@ -25,24 +25,27 @@ def rows_in(request: HttpRequest, listed: Mapping[str, Any]) -> str:
 
 
 @register.filter
-def readable(shown: AdminReadonlyField) -> str:
+def readable(readonly_field: AdminReadonlyField) -> str:
     """Draw a read-only field. A document becomes nested lists instead of JSON."""
-    row, field = shown.form.instance, shown.field["name"]
-    if any(one.name == field and isinstance(one, models.JSONField) for one in row._meta.fields):
-        return outline(getattr(row, field))
-    return shown.contents()
+    row, field = readonly_field.form.instance, readonly_field.field["name"]
+    if any(
+        model_field.name == field and isinstance(model_field, models.JSONField)
+        for model_field in row._meta.fields
+    ):
+        return render_json_outline(getattr(row, field))
+    return readonly_field.contents()
 
 
-def outline(value: Any) -> SafeString:
+def render_json_outline(value: Any) -> SafeString:
     """Draw a JSON value: an object as names with their values, and an array as a list."""
     if value in (None, "", [], {}):
         return format_html("{}", NOTHING)
     if isinstance(value, Mapping):
-        pairs = ((name, outline(inner)) for name, inner in value.items())
+        pairs = ((name, render_json_outline(inner)) for name, inner in value.items())
         return format_html(
             '<dl class="outline">{}</dl>', format_html_join("", "<dt>{}</dt><dd>{}</dd>", pairs)
         )
     if isinstance(value, list):
-        items = format_html_join("", "<li>{}</li>", ((outline(inner),) for inner in value))
+        items = format_html_join("", "<li>{}</li>", ((render_json_outline(inner),) for inner in value))
         return format_html('<ul class="outline">{}</ul>', items)
     return format_html("<span>{}</span>", ("yes" if value else "no") if isinstance(value, bool) else value)

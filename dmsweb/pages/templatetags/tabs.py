@@ -9,7 +9,7 @@ from django import template
 from deployments.models import Allocation
 from deployments.pages.detail import DeploymentPage
 from deployments.pages.tabs.header import DeploymentHeader
-from dmsweb.proxy.rules.hosts import service_host, split
+from dmsweb.proxy.rules.hosts import find_service_host, split_host_header
 from node.site.selectors import get_apps_domain
 
 register = template.Library()
@@ -33,15 +33,15 @@ def files_address(context: template.Context, allocation: Allocation) -> str:
 def bare(text: object, page: DeploymentPage) -> str:
     """Call the deployment's services by their own names in a sentence: `web` for `node1.web`."""
     names = {str(row): row.name for row in page.instances}
-    return re.sub(r"(?<![\w./:-])[\w-]+\.[\w-]+", lambda found: names.get(found[0], found[0]), str(text))
+    return re.sub(r"(?<![\w./:-])[\w-]+\.[\w-]+", lambda match: names.get(match[0], match[0]), str(text))
 
 
 @register.simple_tag
 def web_host(head: DeploymentHeader) -> str:
     """Return the host to which Open leads; empty if there is none for somebody who reaches the site as they do."""
-    if (found := head.web_address) is None:
+    if (web_address := head.web_address) is None:
         return ""
-    at = head.request.get_host()
-    if found.domain:
-        return f"{found.domain}{split(at)[1]}"
-    return service_host(at, found.name, get_apps_domain()) or ""
+    request_host = head.request.get_host()
+    if web_address.domain:
+        return f"{web_address.domain}{split_host_header(request_host)[1]}"
+    return find_service_host(request_host, web_address.name, get_apps_domain()) or ""

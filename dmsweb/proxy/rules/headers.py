@@ -34,7 +34,7 @@ NO_BODY = frozenset((204, 304))
 SAFE = frozenset(("GET", "HEAD"))
 
 
-def cookies_of(headers: Headers) -> Iterable[tuple[bytes, bytes]]:
+def parse_request_cookies(headers: Headers) -> Iterable[tuple[bytes, bytes]]:
     """Return the name of each cookie of a request, with the text `name=value`."""
     for header, value in headers:
         if header == b"cookie":
@@ -43,64 +43,68 @@ def cookies_of(headers: Headers) -> Iterable[tuple[bytes, bytes]]:
                     yield text.partition(b"=")[0].strip(), text
 
 
-def cookie(headers: Headers, name: str) -> str:
+def get_cookie_value(headers: Headers, name: str) -> str:
     """Return the value of a cookie, empty if there is none."""
     wanted = name.encode()
     return next(
-        (text.partition(b"=")[2].decode("latin-1") for found, text in cookies_of(headers) if found == wanted),
+        (
+            text.partition(b"=")[2].decode("latin-1")
+            for cookie_name, text in parse_request_cookies(headers)
+            if cookie_name == wanted
+        ),
         "",
     )
 
 
-def _bearer(headers: Headers) -> bytes:
+def _get_bearer_token(headers: Headers) -> bytes:
     scheme, _, token = dict(headers).get(b"authorization", b"").partition(b" ")
     return token.strip() if scheme.lower() == b"bearer" else b""
 
 
-def service_token(headers: Headers) -> str | None:
+def find_service_token_header(headers: Headers) -> str | None:
     """Return the service token of a request; None if it has none. Any other Bearer token is the service's own."""
-    bearer = _bearer(headers)
+    bearer = _get_bearer_token(headers)
     token = dict(headers).get(TOKEN, bearer if SERVICE_TOKEN.match(bearer) else None)
     return None if token is None else token.decode("latin-1")[:TOKEN_MAX]
 
 
-def doubtful_token(headers: Headers) -> str:
+def get_possible_api_token(headers: Headers) -> str:
     """Return the Bearer token of a request if only the database can tell it from an API token of the site."""
-    bearer = _bearer(headers)
+    bearer = _get_bearer_token(headers)
     return bearer.decode() if API_TOKEN.fullmatch(bearer) else ""
 
 
-def listed(headers: Headers, header: bytes) -> list[bytes]:
+def split_header_lowercase(headers: Headers, header: bytes) -> list[bytes]:
     """Return the items of a header that is a list, in small letters."""
-    return [item.lower() for item in items_of(headers, header)]
+    return [item.lower() for item in split_header(headers, header)]
 
 
-def items_of(headers: Headers, header: bytes) -> list[bytes]:
+def split_header(headers: Headers, header: bytes) -> list[bytes]:
     """Return the items of a header that is a list, as they were written."""
     return [item.strip() for name, value in headers if name == header for item in value.split(b",")]
 
 
-def _named_by_connection(headers: Headers) -> set[bytes]:
+def _list_connection_headers(headers: Headers) -> set[bytes]:
     # Without its length, a service would read the body of a request as a further request.
-    return set(listed(headers, b"connection")) - {b"content-length", b"host"}
+    return set(split_header_lowercase(headers, b"connection")) - {b"content-length", b"host"}
 
 
-def to_service(headers: Headers, *, client: str, scheme: str, api_token: str = "") -> Headers:
+def rewrite_request_headers(headers: Headers, *, client: str, scheme: str, api_token: str = "") -> Headers:
     """Return the headers of a browser's request for the service. The host stays, and so do the service's cookies.
 
     Some clients repeat their key in a header of their own. So each one with a service token or this `api_token` goes.
     """
-    dropped = HOP_BY_HOP | FORWARDED | _named_by_connection(headers) | {b"cookie", SUBPROTOCOLS, TOKEN}
+    dropped = HOP_BY_HOP | FORWARDED | _list_connection_headers(headers) | {b"cookie", SUBPROTOCOLS, TOKEN}
 
     def has_token(value: bytes) -> bool:
         return bool(SERVICE_TOKEN.search(value) or (api_token and api_token.encode() in value))
 
     kept = [(name, value) for name, value in headers if name not in dropped and not has_token(value)]
-    cookies = (text for name, text in cookies_of(headers) if not OWN_COOKIE.fullmatch(name))
+    cookies = (text for name, text in parse_request_cookies(headers) if not OWN_COOKIE.fullmatch(name))
     if own := b"; ".join(text for text in cookies if not has_token(text)):
         kept.append((b"cookie", own))
     if offered := b", ".join(
-        name for name in items_of(headers, SUBPROTOCOLS) if name and not has_token(name)
+        name for name in split_header(headers, SUBPROTOCOLS) if name and not has_token(name)
     ):
         kept.append((SUBPROTOCOLS, offered))
     host = next((value for name, value in headers if name == b"host"), b"")
@@ -112,15 +116,15 @@ def to_service(headers: Headers, *, client: str, scheme: str, api_token: str = "
     ]
 
 
-def to_browser(status: int, headers: Headers) -> Headers:
+def rewrite_response_headers(status: int, headers: Headers) -> Headers:
     """Return the headers of a service's answer for the browser.
 
     A service sets cookies only for its own host: with a domain, they would reach the other services and the site.
     """
-    dropped = HOP_BY_HOP | NOT_FROM_SERVICES | _named_by_connection(headers)
+    dropped = HOP_BY_HOP | NOT_FROM_SERVICES | _list_connection_headers(headers)
     if status in NO_BODY:
         dropped |= {b"content-length"}  # it may tell the length that another answer would have
-    found = []
+    forwarded = []
     for name, value in headers:
         if name in dropped:
             continue
@@ -128,11 +132,11 @@ def to_browser(status: int, headers: Headers) -> Headers:
             if OWN_COOKIE.fullmatch(value.partition(b"=")[0].strip()):
                 continue
             value = DOMAIN.sub(b"", value)
-        found.append((name, value.strip()))  # h11 sends no value with spaces around it
-    return found
+        forwarded.append((name, value.strip()))  # h11 sends no value with spaces around it
+    return forwarded
 
 
-def at_the_site(headers: Headers) -> Headers:
+def restrict_site_origin_headers(headers: Headers) -> Headers:
     """Return the headers of a service's answer to a program that has called the site's own address.
 
     No cache may keep it as a page of the site, no script may run in it, and it sets nothing for the site's host.
@@ -145,17 +149,20 @@ def at_the_site(headers: Headers) -> Headers:
     return [*kept, (b"cache-control", b"no-store"), (b"content-security-policy", b"sandbox")]
 
 
-def from_elsewhere(headers: Headers, method: str, origin: str) -> bool:
+def is_cross_origin_request(headers: Headers, method: str, origin: str) -> bool:
     """Say whether a page of another origin causes the request. Only links to a page of the service may do so.
 
     Services below one domain count as the same site for browsers, which then send the cookie of a visit along.
     """
-    given = dict(headers)
-    fetched = given.get(b"sec-fetch-site", b"").decode("latin-1")
+    header_values = dict(headers)
+    fetched = header_values.get(b"sec-fetch-site", b"").decode("latin-1")
     if fetched in ("same-origin", "none"):
         return False
     if fetched:
-        page = given.get(b"sec-fetch-mode") == b"navigate" and given.get(b"sec-fetch-dest") == b"document"
+        page = (
+            header_values.get(b"sec-fetch-mode") == b"navigate"
+            and header_values.get(b"sec-fetch-dest") == b"document"
+        )
         return not (page and method in SAFE)
     # Browsers without these headers name the origin of everything but links, pictures and scripts.
-    return given.get(b"origin", origin.encode()).decode("latin-1") != origin
+    return header_values.get(b"origin", origin.encode()).decode("latin-1") != origin

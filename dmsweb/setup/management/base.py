@@ -8,8 +8,8 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.database.schema import unreachable
-from dmsweb.launch.environment import SetUpFault
+from dmsweb.database.schema import build_database_down_refusal
+from dmsweb.launch.environment import SetupError
 
 
 class SiteCommand(BaseCommand):
@@ -24,12 +24,12 @@ class SiteCommand(BaseCommand):
             return super().execute(*args, **options)
         except Refusal as refusal:
             raise CommandError(refusal.detail_with_hint) from refusal
-        except SetUpFault as fault:
+        except SetupError as fault:
             raise CommandError(str(fault)) from fault
         except OperationalError as error:
             if error.__cause__ is not None and getattr(error.__cause__, "sqlstate", "") is None:
                 # PostgreSQL gives each of its errors a code, so this one is of the connection.
-                raise CommandError(unreachable(error).detail_with_hint) from error
+                raise CommandError(build_database_down_refusal(error).detail_with_hint) from error
             raise
 
     def progress(self, text: str) -> None:

@@ -31,7 +31,7 @@ INNER = 200
 
 
 @dataclass(frozen=True, slots=True)
-class SitePlan:
+class MachineLayout:
     """The files and addresses of one machine, which is a site or a worker node of the first site."""
 
     name: str
@@ -67,7 +67,7 @@ class SitePlan:
         """Return the address `number` of the machine's local network, a /24."""
         return f"192.168.{100 + self.number}.{number}"
 
-    def lan6(self, number: int) -> str:
+    def get_lan_ipv6_address(self, number: int) -> str:
         """Return the IPv6 address `number` of the machine's local network, a /64."""
         return f"2001:db8:{self.number}::{number}"
 
@@ -104,7 +104,7 @@ class SitePlan:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class BedLayout:
     """The names and addresses of a whole test-bed.
 
     `network` is the /24 of its machines, empty while none is chosen. `worker_count` is the number of worker nodes of
@@ -148,71 +148,72 @@ class Plan:
         return Path("/run", f"dms-testbed-{self.id}")
 
     @property
-    def sites(self) -> tuple[SitePlan, ...]:
+    def sites(self) -> tuple[MachineLayout, ...]:
         """All sites, in order."""
-        return tuple(self._machine(f"site{number}", number) for number in range(1, self.count + 1))
+        return tuple(self._build_machine(f"site{number}", number) for number in range(1, self.count + 1))
 
     @property
-    def workers(self) -> tuple[SitePlan, ...]:
+    def workers(self) -> tuple[MachineLayout, ...]:
         """The further machines of the first site, in order: its other hosts, and then its worker nodes."""
         names = [f"host{number}" for number in range(2, self.host_count + 1)]
         names += [f"worker{number}" for number in range(1, self.worker_count + 1)]
         return tuple(
-            self._machine(name, number, is_worker=True) for number, name in enumerate(names, self.count + 1)
+            self._build_machine(name, number, is_worker=True)
+            for number, name in enumerate(names, self.count + 1)
         )
 
     @property
-    def hosts(self) -> tuple[SitePlan, ...]:
+    def hosts(self) -> tuple[MachineLayout, ...]:
         """The hosts of the first site, if it has several."""
         return tuple(machine for machine in self.machines if machine.is_host)
 
     @property
-    def machines(self) -> tuple[SitePlan, ...]:
+    def machines(self) -> tuple[MachineLayout, ...]:
         """All machines that have their own network."""
         return (*self.sites, *self.workers)
 
     @property
-    def with_lan(self) -> tuple[SitePlan, ...]:
+    def lan_machines(self) -> tuple[MachineLayout, ...]:
         """The machines that have a local network."""
-        return tuple(one for one in self.machines if self.lans or one.nat)
+        return tuple(machine for machine in self.machines if self.lans or machine.nat)
 
-    def host(self, number: int) -> str:
+    def get_address(self, number: int) -> str:
         """Return the address `number` of the network."""
         return str(IPv4Network(self.network)[number])
 
-    def _machine(self, name: str, number: int, *, is_worker: bool = False) -> SitePlan:
+    def _build_machine(self, name: str, number: int, *, is_worker: bool = False) -> MachineLayout:
         full = f"{self.prefix}{name}"
-        address = self.host(number + MOVED * (name in self.moved))
+        address = self.get_address(number + MOVED * (name in self.moved))
         nat = self.nats.get(name, "")
-        inner = self.host(number + INNER) if nat else ""
+        inner = self.get_address(number + INNER) if nat else ""
         folder, run = self.folder / full, self.run / name
         is_host = self.host_count > 1 and (number == 1 or name.startswith("host"))
-        return SitePlan(name, number, full, address, folder, run, is_worker, nat, inner, is_host)
+        return MachineLayout(name, number, full, address, folder, run, is_worker, nat, inner, is_host)
 
 
-def nats_parse(texts: Iterable[str], count: int) -> dict[str, str]:
+def parse_nat_options(texts: Iterable[str], count: int) -> dict[str, str]:
     """Return the kind of NAT for each site in texts such as `site2` or `site2=symmetric`. Raises ValueError."""
-    found = {}
+    nats = {}
     for text in texts:
         name, _, kind = text.partition("=")
         if name not in (f"site{number}" for number in range(1, count + 1)):
             raise ValueError(f"there is no site {name[:80]!r}; the sites are site1 to site{count}")
         if kind not in ("", *NATS):
             raise ValueError(f"{kind[:80]!r} is no kind of NAT; write {' or '.join(NATS)}")
-        found[name] = kind or NATS[0]
-    return found
+        nats[name] = kind or NATS[0]
+    return nats
 
 
-def network_free(folder: Path, taken: Iterable[str]) -> str:
+def choose_free_network(folder: Path, taken: Iterable[str]) -> str:
     """Return a /24 that overlaps none of `taken`, the networks and addresses of this machine. Raises ValueError."""
     used = [IPv4Network(text, strict=False) for text in taken]
-    for network in _candidates(hashlib.sha256(str(folder).encode()).digest()):
+    for network in _iter_candidate_networks(hashlib.sha256(str(folder).encode()).digest()):
         if not any(network.overlaps(other) for other in used):
             return str(network)
     raise ValueError(f"no network of {NETWORKS} is free on this machine")
 
 
-def _candidates(seed: bytes) -> Iterator[IPv4Network]:
+def _iter_candidate_networks(seed: bytes) -> Iterator[IPv4Network]:
     count = 2 ** (24 - NETWORKS.prefixlen)
     first = int.from_bytes(seed[:4], "big") % count
     for step in range(count):

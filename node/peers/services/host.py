@@ -83,19 +83,19 @@ T = TypeVar("T")
 def _is_start_deferred() -> bool:
     """Say whether the start of the host still waits for the first other site."""
     home = settings.DMS_HOME
-    return bool(home.network_later.exists() and not home.network_needed.exists())
+    return bool(home.network_on_demand_file.exists() and not home.network_needed_file.exists())
 
 
 def request_p2p_host(**_: Any) -> None:
     """Ask for the host, which starts as soon as its packages are installed."""
     # The file keeps the time of the first request. A home in which no site has run lacks its folder.
     with suppress(FileExistsError, FileNotFoundError):
-        settings.DMS_HOME.network_needed.touch(exist_ok=False)
+        settings.DMS_HOME.network_needed_file.touch(exist_ok=False)
 
 
 def wait_for_p2p_host() -> None:
     """Start the host if it waits for the first other site, and wait until it runs."""
-    if not settings.DMS_HOME.network_later.exists():
+    if not settings.DMS_HOME.network_on_demand_file.exists():
         return
     request_p2p_host()
     while _was_requested_recently() and not is_p2p_host_up():
@@ -105,7 +105,7 @@ def wait_for_p2p_host() -> None:
 def _was_requested_recently() -> bool:
     """Say whether the host may still be starting. Counted from the demand, so that one which has failed is not."""
     try:
-        return bool(time.time() < settings.DMS_HOME.network_needed.stat().st_mtime + NUMBERS.p2p_start_s)
+        return bool(time.time() < settings.DMS_HOME.network_needed_file.stat().st_mtime + NUMBERS.p2p_start_s)
     except FileNotFoundError:
         return False
 

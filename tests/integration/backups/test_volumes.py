@@ -23,8 +23,8 @@ from deployments.placement.quota.services import set_quota
 from deployments.storage.backup.selectors import describe_skipped_volumes, list_volumes_to_back_up
 from deployments.storage.backup.services import record_backup_outcome
 from deployments.storage.transfer import progress
-from dmsweb.accounts.services import user_create
-from dmsweb.backup.repository import back_up
+from dmsweb.accounts.services import create_user
+from dmsweb.backup.repository import run_repository_backup
 from node.backup.models import BackupRun, Snapshot
 from node.backup.rules.tags import SnapshotTags
 from node.backup.services import read_site_did_column, record_snapshot
@@ -272,7 +272,7 @@ def test_a_deleted_volume_does_not_come_back_unasked_beside_its_copy(site: Place
 
 
 def test_a_name_means_the_own_volume_also_if_only_that_of_another_has_backups(site: Place) -> None:
-    number, root = noted(site, "data"), ensure_user_identity(user_create("root", admin=True))
+    number, root = noted(site, "data"), ensure_user_identity(create_user("root", admin=True))
 
     def listed(name: str) -> list[int]:
         return [one["ID"] for one in site.ask("list/backups", root, Name=name)["Backups"]]
@@ -283,7 +283,7 @@ def test_a_name_means_the_own_volume_also_if_only_that_of_another_has_backups(si
 
 
 def test_an_operator_neither_sees_nor_restores_the_backups_of_others(site: Place) -> None:
-    number, operator = noted(site, "data"), ensure_user_identity(user_create("opa", role="operator"))
+    number, operator = noted(site, "data"), ensure_user_identity(create_user("opa", role="operator"))
     assert site.ask("list/backups", operator)["Backups"] == []
     refused("not_found", site, "restore", operator, Backup=number, Replace=True)
     refused("not_found", site, "restore/files", operator, Backup=number)
@@ -309,7 +309,7 @@ def test_the_owner_is_told_each_cause_once_until_a_backup_works(site: Place) -> 
 
 def test_another_repository_says_which_backups_stay_behind(site: Place, tmp_path: Path) -> None:
     noted(site, "data")
-    root = ensure_user_identity(user_create("root", admin=True))
+    root = ensure_user_identity(create_user("root", admin=True))
     assert site.ask("/dms/backup/set", root, KeepDaily=3)["LeftBehind"] == ""
     said = site.ask("/dms/backup/set", root, Address=str(tmp_path / "other"))["LeftBehind"]
     assert f"1 backup of 1 volume, which stay in {tmp_path / 'repository'}" in said
@@ -322,7 +322,7 @@ def test_fewer_backups_free_a_repository_that_is_full(site: Place, tmp_path: Pat
     with ExitStack() as stack:
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=12m", "tmpfs", disk], check=True)
         stack.callback(subprocess.run, ["umount", disk], check=True)
-        root = ensure_user_identity(user_create("root", admin=True))
+        root = ensure_user_identity(create_user("root", admin=True))
         site.ask(
             "/dms/backup/set",
             root,
@@ -341,7 +341,7 @@ def test_fewer_backups_free_a_repository_that_is_full(site: Place, tmp_path: Pat
         (ballast := settings.DMS_HOME.path("ballast")).write_bytes(os.urandom(5 * MIB))
         stack.callback(ballast.unlink)
         stack.enter_context(
-            patch("dmsweb.backup.saving.databases.snapshot", return_value={})
+            patch("dmsweb.backup.writer.databases.dump_databases", return_value={})
         )  # it is in memory
-        assert back_up(BackupRun.objects.create(kind="backup"), lambda step: None)[1] == []
+        assert run_repository_backup(BackupRun.objects.create(kind="backup"), lambda step: None)[1] == []
         assert len(open_site_repository().list_snapshots()) == 1

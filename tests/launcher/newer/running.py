@@ -23,7 +23,7 @@ from docker import APIClient
 from docker.errors import DockerException
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.launch.processes.logs import last_line
+from dmsweb.launch.processes.logs import read_last_log_line
 from tests.launcher.newer.programs import CONDA_FORGE, DEBIAN, install
 
 DOCKER, PODMAN = "docker-28", "podman"
@@ -175,7 +175,7 @@ def _wait_until_it_answers(engine: NewerEngine, process: subprocess.Popen[bytes]
         time.sleep(0.2)
     raise Refusal(
         "cannot_start",
-        f"{engine.name} does not start: {last_line(engine.folder / 'engine.log')}",
+        f"{engine.name} does not start: {read_last_log_line(engine.folder / 'engine.log')}",
         hint="it needs network and mount namespaces, overlayfs and iptables",
     )
 

@@ -15,7 +15,7 @@ import click
 
 from capabilities.rules.product import ROOT
 from capabilities.rules.refusal import Refusal
-from dmsweb.launch.environment import say
+from dmsweb.launch.environment import print_setup_progress
 from tests.launcher.engine import docker_engine
 from tests.launcher.packages import install_python_packages, install_system_packages
 from tests.launcher.parts import load_parts
@@ -63,7 +63,7 @@ def main(
     if seed is None:
         seed = store.get_or_create_seed()
     os.environ.update({EFFORT_VARIABLE: effort, SEED_VARIABLE: str(seed)})
-    say(f"== {effort} of tree {store.tree.code}, with --seed {seed}")
+    print_setup_progress(f"== {effort} of tree {store.tree.code}, with --seed {seed}")
 
     _prepare_machine(modules)
     capacity = Capacity(count_test_processes(), int(SITES_PER_PROCESSOR * len(os.sched_getaffinity(0))))
@@ -75,7 +75,7 @@ def main(
         _record_times(modules, store)
     click.echo(format_summary(modules, store))
     if interrupted.is_set():
-        say("Interrupted. The same command continues the run.")
+        print_setup_progress("Interrupted. The same command continues the run.")
         sys.exit(128 + signal.SIGINT)
     sys.exit(0 if all(store.has_passed(module) for module in modules) else 1)
 

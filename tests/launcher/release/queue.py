@@ -13,7 +13,7 @@ from threading import Event
 
 import psutil
 
-from dmsweb.launch.environment import say
+from dmsweb.launch.environment import print_setup_progress
 from tests.launcher.pytest_run import ROOT_VARIABLE
 from tests.launcher.release.jobs import Capacity, Module, find_next_job, plan_jobs
 from tests.launcher.release.process import JobProcess
@@ -29,7 +29,7 @@ def run_queue(modules: Iterable[Module], store: ResultStore, capacity: Capacity,
     waiting = plan_jobs(module for module in modules if not store.has_passed(module))
     running: list[JobProcess] = []
     began = time.monotonic()
-    say(f"{len(waiting)} jobs to run")
+    print_setup_progress(f"{len(waiting)} jobs to run")
     with tempfile.TemporaryDirectory(prefix="dms-test-", ignore_cleanup_errors=True) as root:
         Path(root).chmod(0o711)  # PostgreSQL runs as another user
         environment = {**os.environ, ROOT_VARIABLE: root}
@@ -43,7 +43,9 @@ def run_queue(modules: Iterable[Module], store: ResultStore, capacity: Capacity,
                     running.remove(process)
                     outcome = _save_results(process, store)
                     elapsed = timedelta(seconds=round(time.monotonic() - began))
-                    say(f"{elapsed} {len(waiting) + len(running):3} left  {process.job}: {outcome}")
+                    print_setup_progress(
+                        f"{elapsed} {len(waiting) + len(running):3} left  {process.job}: {outcome}"
+                    )
         finally:
             _interrupt_jobs(running)
             _end_remaining_processes(root)
@@ -60,7 +62,7 @@ def _save_results(process: JobProcess, store: ResultStore) -> str:
 
 def _interrupt_jobs(running: Collection[JobProcess]) -> None:
     if running:
-        say("waiting for the running tests to stop their sites")
+        print_setup_progress("waiting for the running tests to stop their sites")
     for process in running:
         process.interrupt()
     deadline = time.monotonic() + TEARDOWN_S

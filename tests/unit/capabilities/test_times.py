@@ -18,7 +18,7 @@ from deployments.placement.quota.rules import KINDS
 from deployments.spec.ensemble.units import InvalidQuantityError, parse_duration_ns
 from dmsweb.api.lists import TimeField
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.rights.cap_give import _expires_ns
+from dmsweb.cli.rights.cap_give import _parse_expiry_ns
 
 NOW = datetime(2026, 12, 20, 10, tzinfo=UTC)
 ZONES = st.integers(-14 * 4, 14 * 4).map(lambda quarters: timezone(timedelta(minutes=15 * quarters)))
@@ -48,7 +48,7 @@ def test_a_moment_is_the_same_in_every_spelling_and_by_every_way_in(at: datetime
     day = at.date().isoformat()
     assert times.parse_time_or_span("When", day, NOW) == datetime.fromisoformat(day).replace(tzinfo=UTC)
     if wanted > datetime.now(UTC):
-        assert _expires_ns(None, spelled(at)[0]) == int(wanted.timestamp()) * 10**9
+        assert _parse_expiry_ns(None, spelled(at)[0]) == int(wanted.timestamp()) * 10**9
 
 
 def _iso(text: str) -> datetime | None:
@@ -88,7 +88,7 @@ def test_whatever_is_none_is_refused_everywhere(text: str) -> None:
             with pytest.raises(forms.ValidationError):
                 TimeField().clean(text)
             with pytest.raises(click.UsageError):
-                _expires_ns(None, text)
+                _parse_expiry_ns(None, text)
 
 
 def test_a_bare_number_is_seconds_where_it_was() -> None:

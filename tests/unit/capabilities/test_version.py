@@ -15,7 +15,7 @@ from dmsweb.launch import control
 def test_the_version_is_said_alike_everywhere(tmp_path):
     assert get_release_version() == RELEASE
     assert settings.SPECTACULAR_SETTINGS["VERSION"] == RELEASE
-    assert control.status(Home(tmp_path))["version"] == RELEASE
+    assert control.read_site_status(Home(tmp_path))["version"] == RELEASE
     assert CliRunner().invoke(cli, ["--version"]).output == f"{RELEASE}\n"
 
 

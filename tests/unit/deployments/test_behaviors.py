@@ -17,7 +17,7 @@ from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
 from deployments.rules import states
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
 from tests.unit.deployments import world
@@ -41,7 +41,7 @@ class Site:
 def site() -> Site:
     node = world.make_node()
     people = [
-        ensure_user_identity(user_create(name, admin=admin))
+        ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Site(node, *people)

@@ -145,7 +145,7 @@ def find_signing_destination(text):
     session = SimpleNamespace(
         get=lambda path, name: {"items": list(Peer.objects.filter(name=name).values("did"))}
     )
-    return signing.destination(session, text)
+    return signing.resolve_destination(session, text)
 
 
 @pytest.mark.parametrize(

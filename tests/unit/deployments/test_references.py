@@ -31,7 +31,7 @@ from deployments.rules.references import NameOwners
 from deployments.storage.dataset.services import withdraw_dataset_versions
 from deployments.storage.secret.issued_values import issue_instance_secrets
 from deployments.storage.secret.services import store_secret
-from dmsweb.accounts.roles import role_get
+from dmsweb.accounts.roles import get_role
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.chain.test_afterwards import PREPARE, RESULTS, follow, submit
 from tests.unit.deployments.operations.change.conftest import scene, service
@@ -91,7 +91,7 @@ class Secrets:
         if person != scene.alice:
             organisation, _ = Organisation.objects.get_or_create(name="lab")
             team = Team.objects.create(organisation=organisation, name=person.name)
-            TeamMembership.objects.create(team=team, identity=scene.alice, role=role_get("deployer"))
+            TeamMembership.objects.create(team=team, identity=scene.alice, role=get_role("deployer"))
         return store_secret(
             NAME, make_content(person).encode(), owner=None if team else person, team=team, by=person
         )[0]

@@ -13,7 +13,7 @@ import uvicorn
 
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from dmsweb.asgi import application
-from dmsweb.proxy import front, gate, http
+from dmsweb.proxy import gate, http, middleware
 from node.outside import OUTSIDE as OF_THE_NODE
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -48,8 +48,8 @@ async def site_before_a_service(monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
     service = Service()
     monkeypatch.setattr(OF_THE_NODE, "probe", None)
     monkeypatch.setattr(WORKER_INTERFACES, "connections", service)
-    monkeypatch.setattr(front, "GATE", gate.Gate())
-    monkeypatch.setattr(http, "POOL", http.Pool())
+    monkeypatch.setattr(middleware, "GATE", gate.VisitGate())
+    monkeypatch.setattr(http, "POOL", http.ServiceConnectionPool())
     behind = await asyncio.start_server(service.serve, "127.0.0.1", 0)
     config = uvicorn.Config(application, http="h11", lifespan="off", log_config=None, server_header=False)
     server, listener = uvicorn.Server(config), socket.create_server(("127.0.0.1", 0))

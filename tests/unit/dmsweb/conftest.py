@@ -20,7 +20,7 @@ from capabilities.models import Identity
 from capabilities.services import ensure_user_identity
 from deployments.models import Deployment
 from dmsweb.accounts.models import User
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from dmsweb.cli.main import run
 from dmsweb.database import schema
 from node.machine.rules.hardware import HardwareFacts
@@ -87,7 +87,7 @@ def command(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str])
     """Run a command on the test's database and return the document that it prints; `code` is how it ends."""
     monkeypatch.setenv("DMS_HOME", str(settings.DMS_HOME.root))
     # The test's database is migrated; a home of its own is another test's matter (tests/e2e/test_cap_cli.py).
-    monkeypatch.setattr(schema, "is_current", lambda: True)
+    monkeypatch.setattr(schema, "is_schema_current", lambda: True)
 
     def run_json(*words: str, code: int = 0) -> Any:
         capsys.readouterr()
@@ -114,8 +114,8 @@ def _people(key: PrivateKey) -> People:
         hostname="box.example", cpu_centicores=400, ram_bytes=16 * GIB, disk_bytes=100 * GIB
     ).document()
     node.save()
-    alice = user_create("alice", PASSWORD, admin=True)
-    return People(node, alice, user_create("bob", PASSWORD), user_create("charlie", PASSWORD))
+    alice = create_user("alice", PASSWORD, admin=True)
+    return People(node, alice, create_user("bob", PASSWORD), create_user("charlie", PASSWORD))
 
 
 @pytest.fixture(scope="session")

@@ -23,7 +23,7 @@ from deployments import models as work
 from deployments.access import worker_interfaces as work_outside
 from deployments.access.browse import services as browsing
 from deployments.engine.advance import deployment_advance
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.token.services import create_api_token
 from node import models as machine
 from node import outside as node_outside
 from node.actors.invocation import invoke
@@ -273,7 +273,7 @@ def rows_of_every_kind(people: People) -> Rows:
     keys = {name: str(kind.objects.earliest("pk").pk) for name, kind in kinds.items()}
     keys |= {"deployments": running.pk, "dms": running.pk, "ended": ended.pk, "peers": other, "people": "bob"}
     keys |= {"allocations": allocation.pk, "reservations": allocation.pk}
-    keys["tokens"] = token_create(people.alice, "spare")[:15]
+    keys["tokens"] = create_api_token(people.alice, "spare")[:15]
     values: dict[str, Any] = dict.fromkeys(("id", "ensembleid", "deployment"), running.pk)
     values |= dict.fromkeys(("did", "subject", "who", "dest", "host"), other)
     values |= {"allocname": allocation.pk, "executionid": allocation.pk, "allocationname": "hello"}
@@ -287,4 +287,4 @@ def rows_of_every_kind(people: People) -> Rows:
     }
     values |= {"team": "lab/team", "organisation": "lab", "role": "viewer", "ensemble": TASK, "epoch": 0}
     values |= {"capabilities": ["/public"], "can": "/public", "secret": "value", "key": keys["tokens"]}
-    return Rows(token_create(people.alice, "generated"), keys, values)
+    return Rows(create_api_token(people.alice, "generated"), keys, values)

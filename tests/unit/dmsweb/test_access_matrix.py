@@ -27,9 +27,9 @@ from django.views.generic.edit import ProcessFormView
 from bench.crowd import add_array
 from capabilities.models import AuditEntry
 from deployments.models import Array, Deployment, Schedule
-from dmsweb.accounts.invitation.services import invite
-from dmsweb.accounts.services import user_create
-from dmsweb.accounts.token.services import token_create, token_revoke
+from dmsweb.accounts.invitation.services import invite_person
+from dmsweb.accounts.services import create_user
+from dmsweb.accounts.token.services import create_api_token, revoke_api_token
 from dmsweb.asgi import application
 from dmsweb.sockets.urls import websocket_urlpatterns
 from node.actors import invocation
@@ -83,7 +83,7 @@ def scene(people: Any) -> Iterator[Scene]:
     cache.clear()
     users = {"admin": people.alice, "deployer": people.bob, "stranger": people.charlie}
     for name in ("viewer", "operator"):
-        users[name] = user_create(name, PASSWORD, role=name)
+        users[name] = create_user(name, PASSWORD, role=name)
     admin = people.identity("alice")
 
     def ask(path: str, **payload: str) -> None:
@@ -117,10 +117,10 @@ def scene(people: Any) -> Iterator[Scene]:
     for name, user in users.items():
         made.clients[name] = Client()
         made.clients[name].force_login(user)
-        made.bearers[name] = Client(headers={"authorization": f"Bearer {token_create(user, name)}"})
-    made.invitation = invite(by=admin, role="viewer")[1].split("/")[2]
-    made.revoked = token_create(people.alice, "revoked")
-    token_revoke(people.alice, made.revoked[:15])
+        made.bearers[name] = Client(headers={"authorization": f"Bearer {create_api_token(user, name)}"})
+    made.invitation = invite_person(by=admin, role="viewer")[1].split("/")[2]
+    made.revoked = create_api_token(people.alice, "revoked")
+    revoke_api_token(people.alice, made.revoked[:15])
     made.clients["revoked"] = made.bearers["revoked"] = Client(
         headers={"authorization": f"Bearer {made.revoked}"}
     )

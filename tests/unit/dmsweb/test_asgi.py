@@ -14,7 +14,7 @@ from django.test import Client
 from django.urls import path
 
 from dmsweb.asgi import application
-from dmsweb.request_threads import KeptThreads
+from dmsweb.request_threads import ThreadReuseMiddleware
 from node.actors.rules.envelope import Envelope
 from tests.support.services import PATIENCE_S
 from tests.unit.node.doorway import Sender, content, house
@@ -108,7 +108,7 @@ def ask():
     async def django(scope, receive, send):
         scope["returned"] = await sync_to_async(scope["view"])()
 
-    threads = KeptThreads(django)
+    threads = ThreadReuseMiddleware(django)
 
     async def ask(view=threading.current_thread):
         scope = {"view": view}

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from deployments.models import Deployment
 from deployments.placement.bids.rules.request import RequestedEnsemble
-from dmsweb.launch.doctor.gpu import toolkit
+from dmsweb.launch.doctor.gpu import check_gpu_toolkit
 from node.status.metrics import collect_machine_metrics
 from tests.support.gpus.machines import DESKTOP, GAME, MACHINES, Process
 from tests.unit.deployments import world
@@ -41,7 +41,7 @@ def test_onboard_list_and_plan_with_defaults(pc, name):
     pc.install(MACHINES[name])
     assert len(pc.onboard()["gpus"]) == free
     assert sum(kind["Free"] for kind in pc.list_kinds()) == free
-    assert toolkit().ok == (name not in ("mismatched driver", "lost card"))
+    assert check_gpu_toolkit().ok == (name not in ("mismatched driver", "lost card"))
     assert bool(pc.plan(make_job(1))) == (granted is None)
     if granted:
         assert list_cards(pc.place(make_job(1))) == granted

@@ -24,7 +24,7 @@ def test_the_process_answers():
 
 def test_ready_with_everything_in_place(settings, redis_url, monkeypatch):
     settings.REDIS_URL = redis_url
-    monkeypatch.setattr(monitoring, "is_current", lambda: True)
+    monkeypatch.setattr(monitoring, "is_schema_current", lambda: True)
     answer = Client().get("/readyz")
     assert answer.status_code == 200, answer.content
     assert answer.json()["ready"]
@@ -32,7 +32,7 @@ def test_ready_with_everything_in_place(settings, redis_url, monkeypatch):
 
 def test_not_ready_says_each_reason(settings, tmp_path, monkeypatch):
     settings.REDIS_URL = f"unix://{tmp_path}/no-redis.sock"
-    monkeypatch.setattr(monitoring, "is_current", lambda: False)
+    monkeypatch.setattr(monitoring, "is_schema_current", lambda: False)
     answer = Client().get("/readyz")
     assert answer.status_code == 503
     checks = answer.json()["checks"]
@@ -47,15 +47,15 @@ def test_the_record_of_migrations_notices_a_change(settings, tmp_path, monkeypat
     home = Home(tmp_path)
     home.create()
     settings.DMS_HOME = home
-    assert not schema.is_current()
+    assert not schema.is_schema_current()
     said: list[str] = []
     assert schema.migrate_if_needed(said.append)
     assert said == ["preparing the database"]
-    assert schema.is_current()
+    assert schema.is_schema_current()
     assert not schema.migrate_if_needed(said.append)
-    monkeypatch.setattr(schema, "fingerprint", lambda: "another code")
-    assert not schema.is_current()
+    monkeypatch.setattr(schema, "hash_migration_files", lambda: "another code")
+    assert not schema.is_schema_current()
     monkeypatch.undo()
     settings.DMS_HOME = home
-    monkeypatch.setattr(schema, "applied", lambda: {"default": 1})
-    assert not schema.is_current()
+    monkeypatch.setattr(schema, "count_applied_migrations", lambda: {"default": 1})
+    assert not schema.is_schema_current()

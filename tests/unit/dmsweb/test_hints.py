@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 import pytest
 
-from dmsweb.cli.help.table import NOUNS, VERBS
+from dmsweb.cli.help.table import COMMANDS, NOUNS
 from dmsweb.cli.main import cli
 from tests.support.require import ROOT
 
@@ -147,4 +147,4 @@ def test_every_option_that_a_hint_names_alone_is_one_of_its_verb() -> None:
 )
 def test_a_wrong_one_is_found(words: str, why: str) -> None:
     assert fault(words) == why
-    assert set(DEPLOY) <= set(VERBS)
+    assert set(DEPLOY) <= set(COMMANDS)

@@ -44,7 +44,7 @@ def test_a_home_of_an_earlier_release_is_narrowed_but_for_what_is_the_workloads(
     outside.touch()
     home.path("log", "link").symlink_to(outside)
     home.create()
-    home.narrow()
+    home.restrict_permissions()
     assert open_to_others(home.root) == {
         "log/link",  # a link has no modes
         *("work/volumes/0123/data", "work/volumes/0123/data/theirs"),

@@ -10,8 +10,8 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment, VmImage
 from deployments.selectors import deployment_get, get_allocation
-from dmsweb.accounts.services import user_create
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.services import create_user
+from dmsweb.accounts.token.services import create_api_token
 from node.actors import invocation
 from node.models import Volume
 from tests.support.rows import instance_row
@@ -104,7 +104,7 @@ def test_a_site_does_not_hide_the_account_of_its_name(people, make, meant):
 def test_a_slash_for_cp_leads_to_an_allocation_or_follows_an_owner(people, make):
     found = partial(get_allocation, people.identity("bob"), name="", to="")
     own, other, single = make("bob", "reports"), make("charlie", "reports"), make("charlie", "single")
-    user_create("reports")
+    create_user("reports")
     for key, row in {
         "reports/a": own,
         "reports/n.a": own,
@@ -122,7 +122,7 @@ def test_a_slash_for_cp_leads_to_an_allocation_or_follows_an_owner(people, make)
 def test_rest_routes_and_pages_take_an_owner(people, make):
     own, other, events = make("bob", "reports"), make("charlie", "reports"), make("charlie", "events")
     get = partial(
-        people.client("bob").get, headers={"authorization": f"Bearer {token_create(people.bob, 't')}"}
+        people.client("bob").get, headers={"authorization": f"Bearer {create_api_token(people.bob, 't')}"}
     )
     for key, row in {"reports": own, "charlie/reports": other}.items():
         assert get(f"/api/v1/deployments/{key}/").json()["id"] == row.pk
@@ -145,7 +145,7 @@ def test_the_name_of_an_ended_container_stops_no_shared_one(people, make, key):
 
 
 def test_an_own_volume_is_found_among_many_of_its_name(people):
-    for owner in [*(user_create(f"user{number}").identity for number in range(7)), people.identity("alice")]:
+    for owner in [*(create_user(f"user{number}").identity for number in range(7)), people.identity("alice")]:
         Volume.objects.create(node=people.node, folder=owner.name, name="data", owner=owner)
     info = partial(ask, people.identity("alice"), "volume/info")
     assert info(Name="data")["OwnerName"] == "alice"

@@ -18,9 +18,9 @@ from django.urls import URLPattern, URLResolver, get_resolver
 
 from capabilities.audit.rules import SECRET
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.services import login_link_create
-from dmsweb.cli.launch.up import admin_lines
-from dmsweb.setup.steps import broker_check
+from dmsweb.accounts.services import create_login_link
+from dmsweb.cli.launch.up import describe_first_login
+from dmsweb.setup.steps import validate_broker_url
 from dmsweb.sockets import urls as routing
 from node.logger.rules.lines import SECRET_PATHS, JsonLines, TextLines, redact_credentials
 from tests.support.site import ROOT
@@ -118,7 +118,7 @@ def test_a_reset_without_mail_leaves_no_link_anywhere(people, settings, caplog, 
 def test_an_address_that_no_letter_can_confirm_is_not_said_to_get_one(people, settings) -> None:
     settings.EMAIL_BACKEND = "dmsweb.accounts.mail.SiteMail"
     client = Client()
-    client.post(login_link_create(people.bob))
+    client.post(create_login_link(people.bob))
     client.post("/account/email/", {"email": "bob@example.org", "action_add": ""})
     page = client.post("/account/email/", {"email": "bob@example.org", "action_send": ""}, follow=True)
     assert b"This site sends no e-mail" in page.content
@@ -127,7 +127,7 @@ def test_an_address_that_no_letter_can_confirm_is_not_said_to_get_one(people, se
 
 def test_an_address_that_cannot_be_read_is_not_quoted(tmp_path: Path) -> None:
     with pytest.raises(Refusal) as caught:
-        broker_check("redis://:S3cr3t/more@10.0.0.5:6379", lambda text: None)
+        validate_broker_url("redis://:S3cr3t/more@10.0.0.5:6379", lambda text: None)
     assert "S3cr3t" not in str(caught.value.to_problem())
     assert "%2F" in caught.value.hint
     environment = os.environ | {
@@ -145,7 +145,7 @@ def test_the_first_password_is_not_written_to_the_journal(monkeypatch: pytest.Mo
     admin = {"name": "admin", "password": "S3cr3t"}
     output = os.fstat(1)
     monkeypatch.setenv("JOURNAL_STREAM", f"{output.st_dev}:{output.st_ino}")
-    told = "\n".join(admin_lines(admin))
+    told = "\n".join(describe_first_login(admin))
     assert "S3cr3t" not in told and "./dms people login-link" in told
     monkeypatch.setenv("JOURNAL_STREAM", "1:2")  # of the shell that this one was started from
-    assert "S3cr3t" in "\n".join(admin_lines(admin))
+    assert "S3cr3t" in "\n".join(describe_first_login(admin))

@@ -24,8 +24,8 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, Schedule, Transfer, VmImage
 from deployments.rules.sharing import Level
 from dmsweb.accounts.models import User
-from dmsweb.accounts.services import user_switch
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.services import set_user_active
+from dmsweb.accounts.token.services import create_api_token
 from node.actors import invocation
 from node.actors.registry import REGISTRY
 from node.models import Image, Node, Volume
@@ -101,7 +101,7 @@ class Things:
 
     def _clients(self, user: User) -> tuple[Client, Client]:
         return self.people.client(user.username), Client(
-            headers={"authorization": f"Bearer {token_create(user, 'matrix')}"}
+            headers={"authorization": f"Bearer {create_api_token(user, 'matrix')}"}
         )
 
     def ask(self, who: str, path: str, **payload: str) -> None:
@@ -119,7 +119,7 @@ class Things:
                 if relation == "ended":
                     self.share(name)
             if relation == "disabled":
-                user_switch(User.objects.get(username="charlie"), active=False)
+                set_user_active(User.objects.get(username="charlie"), active=False)
         elif relation == "left":
             self.share("charlie", "manage")
             self.ask("charlie", "/dms/node/deployment/share/leave", ID=self.deployment.pk)

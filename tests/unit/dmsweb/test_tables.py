@@ -23,7 +23,7 @@ import django
 django.setup()
 from django.core.management import call_command
 from django.db import connections
-from dmsweb.database.schema import migrate_if_needed, migrations
+from dmsweb.database.schema import migrate_if_needed, list_applied_migrations
 
 if sys.argv[1] == "each migration":
     for alias in connections:
@@ -60,7 +60,7 @@ for alias in connections:
         tables[alias] = {name: table(cursor, name, look) for name in look.table_names(cursor)}
 # knox makes this table although the site has another model in its place.
 tables["default"].pop("knox_authtoken", None)
-print(json.dumps({"tables": tables, "applied": migrations()}))
+print(json.dumps({"tables": tables, "applied": list_applied_migrations()}))
 """
 
 
@@ -99,10 +99,10 @@ import django, os
 django.setup()
 from django.db import connection, migrations
 from django.db.migrations.loader import MigrationLoader
-from dmsweb.database.tables import tables_make
+from dmsweb.database.tables import create_tables_if_empty
 MigrationLoader.__init__ = lambda *_: (_ for _ in ()).throw(KeyboardInterrupt)  # after the last table
 try:
-    tables_make("default")
+    create_tables_if_empty("default")
 except KeyboardInterrupt:
     print(connection.introspection.table_names())
 """
@@ -114,7 +114,7 @@ except KeyboardInterrupt:
 
 
 def test_a_folder_named_build_is_not_the_marker_of_a_release(tmp_path: Path, monkeypatch) -> None:
-    plain = schema.release()
+    plain = schema.compute_release_id()
     monkeypatch.setattr(schema, "ROOT", tmp_path)
     (tmp_path / "build").mkdir()
-    assert schema.release() == plain
+    assert schema.compute_release_id() == plain

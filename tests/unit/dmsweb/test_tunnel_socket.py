@@ -8,18 +8,18 @@ from django.conf import settings
 from websockets.asyncio.client import unix_connect
 from websockets.exceptions import InvalidStatus
 
-from dmsweb.sockets.tunnels import serving_tunnels
+from dmsweb.sockets.tunnels import serve_tunnels
 from workers.p2p.control import SOCKET, WEB_SOCKETS
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
 def sockets() -> list[str]:
-    return [str(path) for path in settings.DMS_HOME.socket(SOCKET).parent.glob(WEB_SOCKETS)]
+    return [str(path) for path in settings.DMS_HOME.get_socket_path(SOCKET).parent.glob(WEB_SOCKETS)]
 
 
 async def test_a_tunnel_reaches_no_page_and_nothing_without_a_ticket() -> None:
-    async with serving_tunnels():
+    async with serve_tunnels():
         (path,) = sockets()
         async with httpx.AsyncClient(transport=httpx.AsyncHTTPTransport(uds=path)) as http:
             for page in ("/", "/livez", "/api/v1/nodes/"):

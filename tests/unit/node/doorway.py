@@ -18,8 +18,8 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from capabilities.services import add_root_anchor
 from capabilities.token.rules import tokens
-from dmsweb.accounts.services import user_create
-from dmsweb.setup.steps import node_ensure
+from dmsweb.accounts.services import create_user
+from dmsweb.setup.steps import ensure_node
 from node.actors import actor
 from node.actors.registry import REGISTRY, Behavior, Call
 from node.actors.rules.envelope import Envelope, compose_envelope
@@ -109,8 +109,8 @@ def house() -> Iterator[House]:
 
 
 def _rows(key: PrivateKey) -> tuple[Node, Identity, Identity]:
-    node = node_ensure(key, "here")
-    return node, user_create("root", admin=True).identity, user_create("person").identity
+    node = ensure_node(key, "here")
+    return node, create_user("root", admin=True).identity, create_user("person").identity
 
 
 @dataclass

@@ -30,7 +30,7 @@ def start_upload(
     tightest = min(target.read_limits())
     command = replace(command, room=(tightest.left, tightest.reason))
     grants = UploadGrants(target)
-    path = settings.DMS_HOME.socket(f"upload-{uuid.uuid4().hex[:12]}")
+    path = settings.DMS_HOME.get_socket_path(f"upload-{uuid.uuid4().hex[:12]}")
     with ExitStack() as cleanup:
         listener = cleanup.enter_context(socket.socket(socket.AF_UNIX))
         try:

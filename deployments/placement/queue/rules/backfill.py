@@ -110,7 +110,7 @@ class CapacityForecast:
         self._starts: dict[Demand, int | None] = {}
         self._planned: list[_PlannedStart] = []
         self._starving: list[str] = []
-        self._reserved = Demand()  # for those in `_old`
+        self._reserved = Demand()  # for those in `_format_sqlite_alias`
 
     def compute_capacity(self, lasts_s: float | None) -> FreeCapacity:
         """Return what a deployment that lasts so long may take now."""

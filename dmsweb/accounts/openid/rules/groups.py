@@ -20,9 +20,9 @@ class GroupRule:
     team: str = ""
 
 
-def group_rules(text: str) -> tuple[GroupRule, ...]:
+def parse_group_rules(text: str) -> tuple[GroupRule, ...]:
     """Parse `GROUP=ROLE` and `GROUP=ORGANISATION/TEAM:ROLE`, separated by semicolons. Raise ValueError for others."""
-    found = []
+    rules = []
     for entry in filter(None, map(str.strip, text.split(";"))):
         # A group's name may contain the equals sign, such as that of a directory: cn=staff,dc=example.
         group, _, target = (part.strip() for part in entry.rpartition("="))
@@ -33,64 +33,66 @@ def group_rules(text: str) -> tuple[GroupRule, ...]:
             raise ValueError(
                 f"DMS_OIDC_GROUPS: {entry!r} is neither GROUP=ROLE nor GROUP=ORGANISATION/TEAM:ROLE"
             )
-        found.append(GroupRule(group, role, team))
-    return tuple(found)
+        rules.append(GroupRule(group, role, team))
+    return tuple(rules)
 
 
-def groups_in(told: dict[str, Any], claim: str, *, omits_empty: bool = False) -> frozenset[str] | None:
+def extract_groups(
+    provider_data: dict[str, Any], claim: str, *, omits_empty: bool = False
+) -> frozenset[str] | None:
     """Return the groups that the provider names, in the ID token or among what it says about the person.
 
     None means that it does not say. `omits_empty`: this provider leaves the claim out for a person without groups.
     """
-    parts = [told.get(part, {}) for part in ("userinfo", "id_token")]
-    given = [part[claim] for part in parts if part.get(claim) is not None]
-    for value in given:
-        listed = [value] if isinstance(value, str) else value
-        if isinstance(listed, list) and all(isinstance(name, str) for name in listed):
-            return frozenset(listed)
-    if omits_empty and not given and not any(_kept_elsewhere(part, claim) for part in parts):
+    parts = [provider_data.get(part, {}) for part in ("userinfo", "id_token")]
+    claim_values = [part[claim] for part in parts if part.get(claim) is not None]
+    for value in claim_values:
+        names = [value] if isinstance(value, str) else value
+        if isinstance(names, list) and all(isinstance(name, str) for name in names):
+            return frozenset(names)
+    if omits_empty and not claim_values and not any(_is_distributed_claim(part, claim) for part in parts):
         return frozenset()
     return None
 
 
-def _kept_elsewhere(claims: dict[str, Any], claim: str) -> bool:
+def _is_distributed_claim(claims: dict[str, Any], claim: str) -> bool:
     """Say whether the provider only refers to the groups, as Microsoft Entra does when they are too many."""
     names = claims.get("_claim_names")
     return bool(claims.get("hasgroups")) or (isinstance(names, dict) and claim in names)
 
 
-def role_for(rules: Iterable[GroupRule], groups: frozenset[str]) -> str | None:
+def resolve_site_role(rules: Iterable[GroupRule], groups: frozenset[str]) -> str | None:
     """Return the role on the site: that of the first rule that fits, or the least one. None: no rule is about it."""
-    about = [rule for rule in rules if not rule.team]
-    if not about:
+    site_rules = [rule for rule in rules if not rule.team]
+    if not site_rules:
         return None
-    return next((rule.role for rule in about if _fits(rule, groups)), VIEWER)
+    return next((rule.role for rule in site_rules if _matches_groups(rule, groups)), VIEWER)
 
 
-def teams_for(rules: Iterable[GroupRule], groups: frozenset[str]) -> dict[str, str | None]:
+def resolve_team_roles(rules: Iterable[GroupRule], groups: frozenset[str]) -> dict[str, str | None]:
     """Return the role in each team that the rules name; None where the person does not belong."""
-    found: dict[str, str | None] = {}
+    role_by_team: dict[str, str | None] = {}
     for rule in rules:
-        if rule.team and found.get(rule.team) is None:
-            found[rule.team] = rule.role if _fits(rule, groups) else None
-    return found
+        if rule.team and role_by_team.get(rule.team) is None:
+            role_by_team[rule.team] = rule.role if _matches_groups(rule, groups) else None
+    return role_by_team
 
 
-def for_everybody(rules: Iterable[GroupRule], role: str, teams: Container[str]) -> list[GroupRule]:
+def select_fallback_rules(rules: Iterable[GroupRule], role: str, teams: Container[str]) -> list[GroupRule]:
     """Return the rules that may apply to a person with this role and these teams, whose groups are unknown.
 
     These are the rules for everybody, where they take nothing away that a group or an administrator may have given.
     """
-    found: list[GroupRule] = []
-    raises = role in ("", VIEWER)
+    applicable: list[GroupRule] = []
+    can_promote = role in ("", VIEWER)
     for rule in rules:
         if rule.group != EVERYBODY:
             # The person may be a viewer because this rule holds their group down.
-            raises = raises and bool(rule.team or rule.role != VIEWER)
-        elif rule.team not in teams if rule.team else raises:
-            found.append(rule)
-    return found
+            can_promote = can_promote and bool(rule.team or rule.role != VIEWER)
+        elif rule.team not in teams if rule.team else can_promote:
+            applicable.append(rule)
+    return applicable
 
 
-def _fits(rule: GroupRule, groups: frozenset[str]) -> bool:
+def _matches_groups(rule: GroupRule, groups: frozenset[str]) -> bool:
     return rule.group == EVERYBODY or rule.group in groups

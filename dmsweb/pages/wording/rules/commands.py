@@ -14,7 +14,7 @@ from node.pages.rules.states import ACTIONS
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class CommandPage:
     """A page or a button on it. `of_deployment`: the route takes the deployment that the command names first."""
 
     label: str
@@ -23,69 +23,86 @@ class Page:
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
+class HintCommand:
     """A command in a hint. `page` is None if it needs a terminal. `elsewhere`: it is meant for another site."""
 
     text: str
-    page: Page | None
+    page: CommandPage | None
     deployment: str = ""
     elsewhere: bool = False
 
 
-def _each(page: Page | None, *verbs: str) -> dict[str, Page | None]:
-    return dict.fromkeys(verbs, page)
+def _map_commands(page: CommandPage | None, *commands: str) -> dict[str, CommandPage | None]:
+    return dict.fromkeys(commands, page)
 
 
-def _button(action: str, route: str = "deployment") -> Page:
-    return Page(ACTIONS[action].word, route, of_deployment=True)
+def _build_button_page(action: str, route: str = "deployment") -> CommandPage:
+    return CommandPage(ACTIONS[action].word, route, of_deployment=True)
 
 
 # The longest beginning of a command decides.
-PAGES: Final[Mapping[str, Page | None]] = {
-    "show": Page("Overview", "deployment", of_deployment=True),
-    "logs": Page("Logs", "deployment-logs", of_deployment=True),
-    "exec": Page("Terminal", "deployment-terminal", of_deployment=True),
-    "history": Page("Versions", "deployment-versions", of_deployment=True),
-    "cancel": Page("Cancel the update", "deployment", of_deployment=True),
-    "backups": Page("Backups", "backups"),
+PAGES: Final[Mapping[str, CommandPage | None]] = {
+    "show": CommandPage("Overview", "deployment", of_deployment=True),
+    "logs": CommandPage("Logs", "deployment-logs", of_deployment=True),
+    "exec": CommandPage("Terminal", "deployment-terminal", of_deployment=True),
+    "history": CommandPage("Versions", "deployment-versions", of_deployment=True),
+    "cancel": CommandPage("Cancel the update", "deployment", of_deployment=True),
+    "backups": CommandPage("Backups", "backups"),
     "restore": None,
     "rollback": None,  # hints name its options, which no page has
-    "promote": Page("Promote", "deployment", of_deployment=True),
-    "hook": Page("Hook", "deployment-settings", of_deployment=True),
-    "publish": Page("Publish", "deployment-settings", of_deployment=True),
-    **_each(Page("Network", "deployment-network", of_deployment=True), "subnet", "connect", "disconnect"),
-    "start": _button("start"),
-    "apply": _button("change", "deployment-change"),
-    "move": _button("move", "deployment-move"),
-    **_each(_button("stop"), "stop", "shutdown"),
-    **_each(Page("New deployment", "deployment-new"), "deploy", "plan", "validate"),
-    **_each(Page("Deployments", "deployments"), "ps", "get deployments", "get allocations", "prune", "array"),
-    "schedule": Page("Schedules", "schedules"),
-    **_each(Page("Volumes", "volumes"), "volume"),
-    **_each(Page("Backups of volumes", "volumes-backups"), "volume backups", "volume restore"),
-    **_each(Page("Images", "images"), "image", "vm image"),
-    **_each(Page("Secrets", "secrets"), "secret", "registry"),
-    **_each(
-        Page("Machines", "nodes"), "machines", "get nodes", "onboard", "drain", "allow", "invite --worker"
+    "promote": CommandPage("Promote", "deployment", of_deployment=True),
+    "hook": CommandPage("Hook", "deployment-settings", of_deployment=True),
+    "publish": CommandPage("Publish", "deployment-settings", of_deployment=True),
+    **_map_commands(
+        CommandPage("Network", "deployment-network", of_deployment=True), "subnet", "connect", "disconnect"
     ),
-    **_each(Page("Machines", "nodes"), "preferences", "capability", "benchmark", "firewall"),
-    **_each(Page("Sites", "peers"), "invite", "join", "peers"),
-    **_each(Page("Costs", "costs"), "statement list"),
-    **_each(Page("Contracts", "contracts"), "contract list"),
-    **_each(Page("Budgets", "budgets"), "budget set"),
-    **_each(Page("Lending", "lending"), "lending"),
-    **_each(Page("Where my work runs", "work-places"), "own-machines", "accept-site"),
-    **_each(Page("Messages", "messages"), "peers outgoing"),
-    **_each(Page("People", "people"), "user", "role"),
-    **_each(Page("Teams", "teams"), "team"),
-    **_each(Page("Notices", "notices"), "notice"),
-    **_each(Page("API tokens", "tokens"), "user token"),
-    **_each(Page("Capabilities", "capabilities"), "cap"),
-    **_each(
+    "start": _build_button_page("start"),
+    "apply": _build_button_page("change", "deployment-change"),
+    "move": _build_button_page("move", "deployment-move"),
+    **_map_commands(_build_button_page("stop"), "stop", "shutdown"),
+    **_map_commands(CommandPage("New deployment", "deployment-new"), "deploy", "plan", "validate"),
+    **_map_commands(
+        CommandPage("Deployments", "deployments"),
+        "ps",
+        "get deployments",
+        "get allocations",
+        "prune",
+        "array",
+    ),
+    "schedule": CommandPage("Schedules", "schedules"),
+    **_map_commands(CommandPage("Volumes", "volumes"), "volume"),
+    **_map_commands(CommandPage("Backups of volumes", "volumes-backups"), "volume backups", "volume restore"),
+    **_map_commands(CommandPage("Images", "images"), "image", "vm image"),
+    **_map_commands(CommandPage("Secrets", "secrets"), "secret", "registry"),
+    **_map_commands(
+        CommandPage("Machines", "nodes"),
+        "machines",
+        "get nodes",
+        "onboard",
+        "drain",
+        "allow",
+        "invite --worker",
+    ),
+    **_map_commands(CommandPage("Machines", "nodes"), "preferences", "capability", "benchmark", "firewall"),
+    **_map_commands(CommandPage("Sites", "peers"), "invite", "join", "peers"),
+    **_map_commands(CommandPage("Costs", "costs"), "statement list"),
+    **_map_commands(CommandPage("Contracts", "contracts"), "contract list"),
+    **_map_commands(CommandPage("Budgets", "budgets"), "budget set"),
+    **_map_commands(CommandPage("Lending", "lending"), "lending"),
+    **_map_commands(CommandPage("Where my work runs", "work-places"), "own-machines", "accept-site"),
+    **_map_commands(CommandPage("Messages", "messages"), "peers outgoing"),
+    **_map_commands(CommandPage("People", "people"), "user", "role"),
+    **_map_commands(CommandPage("Teams", "teams"), "team"),
+    **_map_commands(CommandPage("Notices", "notices"), "notice"),
+    **_map_commands(CommandPage("API tokens", "tokens"), "user token"),
+    **_map_commands(CommandPage("Capabilities", "capabilities"), "cap"),
+    **_map_commands(
         None, "up", "down", "status", "doctor", "worker", "backup", "translate", "key", "actor", "forward"
     ),
-    **_each(None, "exec --url", "volume copy", "volume cancel", "user login-link", "user machine-user"),
-    **_each(
+    **_map_commands(
+        None, "exec --url", "volume copy", "volume cancel", "user login-link", "user machine-user"
+    ),
+    **_map_commands(
         None,
         "cap new",
         "cap anchor",
@@ -124,23 +141,23 @@ _BY_HAND_BEFORE: Final = "on the machine itself: "
 _ELSEWHERE_AFTER: Final = re.compile(r" (?:there|at th(?:at|e other) site)\b")
 
 
-def pieces(hint: str) -> Iterator[str | Command]:
+def split_hint_commands(hint: str) -> Iterator[str | HintCommand]:
     """Yield the text and the commands of a hint, in their order."""
-    for pattern, words in _OPTIONS:
-        hint = pattern.sub(words, hint)
-    done = 0
-    for found in _COMMAND.finditer(hint):
-        words_of = found[2].split()
-        verb = next((verb for size in (2, 1) if (verb := " ".join(words_of[:size])) in PAGES), None)
-        if verb is None and not found[0].lstrip("`").startswith("./"):
+    for pattern, replacement in _OPTIONS:
+        hint = pattern.sub(replacement, hint)
+    position = 0
+    for match in _COMMAND.finditer(hint):
+        arguments = match[2].split()
+        command = next((command for size in (2, 1) if (command := " ".join(arguments[:size])) in PAGES), None)
+        if command is None and not match[0].lstrip("`").startswith("./"):
             continue  # an installed site calls its command `dms`, which is also a word
-        before = hint[done : found.start()]
+        before = hint[position : match.start()]
         yield before
-        yield Command(
-            found[0].strip("`"),
-            PAGES[verb] if verb and not before.endswith(_BY_HAND_BEFORE) else None,
-            deployment=next(filter(_ID.fullmatch, words_of[1:2]), ""),
-            elsewhere=bool(_ELSEWHERE_BEFORE.search(before) or _ELSEWHERE_AFTER.match(hint, found.end())),
+        yield HintCommand(
+            match[0].strip("`"),
+            PAGES[command] if command and not before.endswith(_BY_HAND_BEFORE) else None,
+            deployment=next(filter(_ID.fullmatch, arguments[1:2]), ""),
+            elsewhere=bool(_ELSEWHERE_BEFORE.search(before) or _ELSEWHERE_AFTER.match(hint, match.end())),
         )
-        done = found.end()
-    yield hint[done:]
+        position = match.end()
+    yield hint[position:]

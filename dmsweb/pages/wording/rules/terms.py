@@ -68,8 +68,11 @@ _TERMS: Final = (
     ("onboarded", "offered"),
 )
 _RULES: Final = tuple(
-    (re.compile(pattern), words)
-    for pattern, words in (*_SENTENCES, *((_BEGIN + term + _END, words) for term, words in _TERMS))
+    (re.compile(pattern), replacement)
+    for pattern, replacement in (
+        *_SENTENCES,
+        *((_BEGIN + term + _END, replacement) for term, replacement in _TERMS),
+    )
 )
 _STATUS: Final = re.compile(r"\b(while|is|was) (Preparing|Committing|Provisioning|ShuttingDown|Completed)\b")
 # A sentence may begin with the name of a person, a service or a machine. So only these first words get a capital.
@@ -85,24 +88,24 @@ _FIRST_WORDS: Final = re.compile(
 _SERVICE_IN_GROUP: Final = re.compile(_BEGIN + r"([\w-]+)\.([\w-]+)(?![\w/=-]|\.\S)")
 
 
-def with_capital(text: str) -> str:
+def capitalize_unless_name(text: str) -> str:
     """Return a sentence with a capital letter, unless it may begin with a name."""
     return text[:1].upper() + text[1:] if _FIRST_WORDS.match(text) else text
 
 
-def without_groups(text: str, groups: Container[str]) -> str:
+def strip_group_prefixes(text: str, groups: Container[str]) -> str:
     """Return a sentence that calls the services in `groups` by their own names: `web` for `node1.web`."""
-    return _SERVICE_IN_GROUP.sub(lambda found: found[2] if found[1] in groups else found[0], text)
+    return _SERVICE_IN_GROUP.sub(lambda match: match[2] if match[1] in groups else match[0], text)
 
 
-def in_page_words(text: str) -> str:
+def translate_to_ui_terms(text: str) -> str:
     """Return a sentence of the product with the terms of the pages."""
     parts = _QUOTED.split(text)
-    parts[::2] = map(_rewritten, parts[::2])
+    parts[::2] = map(_apply_rules, parts[::2])
     return "".join(parts)
 
 
-def _rewritten(text: str) -> str:
-    for pattern, words in _RULES:
-        text = pattern.sub(words, text)
-    return _STATUS.sub(lambda found: f"{found[1]} {get_state_label(found[2]).lower()}", text)
+def _apply_rules(text: str) -> str:
+    for pattern, replacement in _RULES:
+        text = pattern.sub(replacement, text)
+    return _STATUS.sub(lambda match: f"{match[1]} {get_state_label(match[2]).lower()}", text)

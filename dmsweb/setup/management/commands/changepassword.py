@@ -6,7 +6,7 @@ from typing import Any
 
 from django.contrib.auth.management.commands import changepassword
 
-from dmsweb.accounts.password.hasher import in_this_process
+from dmsweb.accounts.password.hasher import hash_in_this_process
 from dmsweb.setup.management.base import SiteCommand
 
 
@@ -15,5 +15,5 @@ class Command(SiteCommand, changepassword.Command):
 
     def handle(self, *args: Any, **options: Any) -> Any:
         """Change the password."""
-        with in_this_process():
+        with hash_in_this_process():
             return super().handle(*args, **options)

@@ -6,7 +6,7 @@ from typing import Any
 
 from django.contrib.staticfiles.management.commands import collectstatic
 
-from dmsweb.launch.assets import collecting
+from dmsweb.launch.assets import guard_static_collection
 from dmsweb.setup.management.base import SiteCommand
 
 
@@ -17,5 +17,5 @@ class Command(SiteCommand, collectstatic.Command):
         """Collect the files."""
         if options["dry_run"]:
             return super().handle(**options)
-        with collecting(self.progress):
+        with guard_static_collection(self.progress):
             return super().handle(**options)

@@ -6,18 +6,18 @@ from typing import Any
 
 from django.contrib.auth.management.commands import createsuperuser
 
-from dmsweb.accounts.password.hasher import in_this_process
-from dmsweb.setup.completeness import refuse_incomplete
+from dmsweb.accounts.password.hasher import hash_in_this_process
+from dmsweb.setup.completeness import require_complete_site
 from dmsweb.setup.management.base import SiteCommand
 
 
 class Command(SiteCommand, createsuperuser.Command):
-    """`dmsweb.setup.steps.superuser_complete` gives the new account its key and rights."""
+    """`dmsweb.setup.steps.complete_superuser` gives the new account its key and rights."""
 
     requires_migrations_check = False
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Ask for nothing unless the account can be created."""
-        refuse_incomplete()
-        with in_this_process():
+        require_complete_site()
+        with hash_in_this_process():
             super().handle(*args, **options)

@@ -12,7 +12,7 @@ from capabilities.rules.product import MANAGE
 from dmsweb.accounts.models import User
 from dmsweb.setup.management.base import SiteCommand
 from dmsweb.setup.prepare import prepare
-from dmsweb.setup.upgrade import upgrading
+from dmsweb.setup.upgrade import guard_schema_upgrade
 
 
 class Command(SiteCommand, migrate.Command):
@@ -34,7 +34,7 @@ class Command(SiteCommand, migrate.Command):
         elif options["database"] != DEFAULT_DB_ALIAS or any(
             options[name] for name in ("app_label", "fake", "fake_initial")
         ):
-            with upgrading(self.progress):
+            with guard_schema_upgrade(self.progress):
                 super().handle(*args, **options)
         else:
             prepared = prepare(self.progress, admin=False, verbosity=self.verbosity)

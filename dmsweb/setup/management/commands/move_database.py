@@ -11,10 +11,10 @@ from django.conf import settings
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.backup.databases import vendor
-from dmsweb.database.moving import move
-from dmsweb.database.record import note
-from dmsweb.launch.processes.members import site_runs
+from dmsweb.backup.databases import get_database_vendor
+from dmsweb.database.record import record_postgresql_database
+from dmsweb.database.sqlite_import import copy_sqlite_to_postgresql
+from dmsweb.launch.processes.members import is_site_running
 from dmsweb.setup.management.base import SiteCommand
 
 
@@ -25,11 +25,11 @@ class Command(SiteCommand):
 
     def handle(self, *_: Any, **__: Any) -> None:
         home = settings.DMS_HOME
-        if site_runs(home):
+        if is_site_running(home):
             raise Refusal(
                 "site_runs", f"the site in {home.root} is running", hint=f"stop it first: {DMS} down"
             )
-        if vendor() != "postgresql" or not home.path("db", "dms.sqlite3").exists():
+        if get_database_vendor() != "postgresql" or not home.path("db", "dms.sqlite3").exists():
             hint = (
                 "set DMS_HOME to a home with a SQLite database, and DATABASE_URL to an empty PostgreSQL one"
             )
@@ -39,8 +39,8 @@ class Command(SiteCommand):
         migrate = [sys.executable, "-P", "-m", "dmsweb.launch.service.site_data", "migrate", "-"]
         if subprocess.run(migrate, env=without, check=False).returncode:
             raise Refusal("not_migrated", "the SQLite databases cannot be brought to this release")
-        move(home.path("db"))
-        note(home, settings.DATABASES["default"])
+        copy_sqlite_to_postgresql(home.path("db"))
+        record_postgresql_database(home, settings.DATABASES["default"])
         home.path("sqlite").mkdir(mode=0o700, exist_ok=True)
         for file in home.path("db").glob("*.sqlite3*"):
             file.replace(home.path("sqlite", file.name))

@@ -14,11 +14,11 @@ from django.db import connections
 from django.utils import autoreload
 
 from dmsweb.launch import web
-from dmsweb.launch.listen import listening, site_url
-from dmsweb.launch.report import StartFault
+from dmsweb.launch.listen import build_local_site_url, open_listener
+from dmsweb.launch.report import StartupError
 from dmsweb.setup import checks
-from dmsweb.setup.certificate import certificate_ensure
-from dmsweb.setup.completeness import passing_lack
+from dmsweb.setup.certificate import ensure_certificate
+from dmsweb.setup.completeness import find_transient_setup_problem
 from dmsweb.setup.management.base import SiteCommand
 
 
@@ -33,9 +33,9 @@ class Command(SiteCommand, runserver.Command):
 
     def run(self, **options: Any) -> None:
         """Serve until a signal or a change of the code."""
-        passing_lack()  # what it raises ends the command; within the reloader it would end only a thread
+        find_transient_setup_problem()  # what it raises ends the command; within the reloader it would end only a thread
         if settings.DMS_TLS_SELF:
-            certificate_ensure(settings.DMS_HOME)
+            ensure_certificate(settings.DMS_HOME)
         autoreload.autoreload_started.connect(_watch_static)
         self._ended = threading.Event()
         try:
@@ -51,16 +51,18 @@ class Command(SiteCommand, runserver.Command):
         autoreload.raise_last_exception()
         bind, port = "0.0.0.0" if self.addr == "0" else self.addr, int(self.port)
         try:
-            listener = listening(bind, port)
-        except (StartFault, OverflowError) as fault:
-            self._fail(f"{fault}; choose another address or port: runserver [ADDRESS:]PORT")
-        server = web.server()
+            listener = open_listener(bind, port)
+        except (StartupError, OverflowError) as error:
+            self._fail(f"{error}; choose another address or port: runserver [ADDRESS:]PORT")
+        server = web.build_server()
         if not options["skip_checks"]:
             self.stdout.write("Performing system checks...\n\n")
             checks.register()
             self.check(display_num_errors=True)
             connections.close_all()
-        url = site_url(bind, listener.getsockname()[1], "https" if settings.DMS_TLS_SELF else "http")
+        url = build_local_site_url(
+            bind, listener.getsockname()[1], "https" if settings.DMS_TLS_SELF else "http"
+        )
         self.stdout.write(f"Starting development server at {url}/\nQuit the server with CONTROL-C.")
         self.stdout.flush()
         self._server = server
@@ -71,8 +73,8 @@ class Command(SiteCommand, runserver.Command):
         if not server.started:
             self._fail("the web process cannot start")
 
-    def _fail(self, why: str) -> NoReturn:
-        self.stderr.write(f"Error: {why}")
+    def _fail(self, reason: str) -> NoReturn:
+        self.stderr.write(f"Error: {reason}")
         os._exit(1)  # `sys.exit` would end only the thread in which the reloader runs this
 
 

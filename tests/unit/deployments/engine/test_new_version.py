@@ -18,7 +18,7 @@ from deployments.rules import states
 from deployments.selectors import deployment_get
 from deployments.services.succession import find_succession_status
 from deployments.storage.volume.unnamed import claim_unnamed_volumes
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import KeptContainer, Node, Reservation
 from node.outside import OUTSIDE
@@ -105,7 +105,7 @@ def untouched(row: Deployment) -> bool:
 @pytest.fixture
 def shop(monkeypatch: pytest.MonkeyPatch) -> Shop:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    return Shop(world.make_node(), ensure_user_identity(user_create("alice")))
+    return Shop(world.make_node(), ensure_user_identity(create_user("alice")))
 
 
 @pytest.fixture

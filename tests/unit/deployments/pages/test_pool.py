@@ -12,7 +12,7 @@ from deployments.placement.bids.rules.signed import BidTerms, GpuKind
 from deployments.placement.bids.services.bid_terms import count_gpu_kinds
 from deployments.placement.pool import lenders
 from deployments.spec.ensemble import parse_ensemble
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.machine.rules.gpu_state import find_gpu_states
 from node.machine.rules.hardware import GpuUse
 from node.machine.rules.resources import Gpu
@@ -31,7 +31,7 @@ def release():
 def browser(there):
     there.price = "0.30"
     client = Client()
-    client.force_login(user_create("bob", "correct horse battery"))
+    client.force_login(create_user("bob", "correct horse battery"))
     cache.clear()
     yield client
     cache.clear()

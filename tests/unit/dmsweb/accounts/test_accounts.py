@@ -15,13 +15,13 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, ensure_peer_identity, is_root, load_identity_signer
 from dmsweb.accounts.models import ApiToken, LoginLink
 from dmsweb.accounts.services import (
-    login_link_create,
-    login_link_use,
-    password_set,
-    user_create,
-    user_get,
+    create_login_link,
+    create_user,
+    get_user_by_name,
+    redeem_login_link,
+    set_user_password,
 )
-from dmsweb.accounts.token.services import token_create, token_revoke
+from dmsweb.accounts.token.services import create_api_token, revoke_api_token
 from tests.unit.node.doorway import house
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
@@ -34,12 +34,12 @@ def here():
 
 
 def test_an_account_has_a_did_whose_key_is_sealed(here):
-    identity = user_create("carol").identity
+    identity = create_user("carol").identity
     assert encode_did_key(load_identity_signer(identity).public) == identity.did
     sealed = bytes(identity.sealed_key or b"")
     assert custody.unseal_secret(sealed) not in sealed
     assert not is_root(identity)
-    assert is_root(user_create("dave", admin=True).identity)
+    assert is_root(create_user("dave", admin=True).identity)
 
 
 def test_a_key_sealed_under_another_sites_key_says_so(here, settings, tmp_path):
@@ -56,45 +56,45 @@ def test_a_key_sealed_under_another_sites_key_says_so(here, settings, tmp_path):
 @pytest.mark.parametrize("name", ["person", "", "with space", "x" * 200])
 def test_a_taken_or_bad_name_is_refused(here, name):
     with pytest.raises(Refusal) as caught:
-        user_create(name)
+        create_user(name)
     assert caught.value.code == "invalid_request"
     assert caught.value.reasons
 
 
 def test_weak_passwords_are_refused_with_every_reason(here):
     with pytest.raises(Refusal) as caught:
-        user_create("carol", "abc")
+        create_user("carol", "abc")
     assert len(caught.value.reasons) >= 2
-    user = user_create("carol", "correct horse battery")
+    user = create_user("carol", "correct horse battery")
     assert user.check_password("correct horse battery")
-    password_set(user, "another horse battery")
-    assert user_get("carol").check_password("another horse battery")
+    set_user_password(user, "another horse battery")
+    assert get_user_by_name("carol").check_password("another horse battery")
     with pytest.raises(Refusal, match="not found"):
-        user_get("nobody")
+        get_user_by_name("nobody")
 
 
 def test_a_login_link_works_once_and_not_for_long(here):
-    secret = login_link_create(here.person.user).rsplit("/", 1)[1]
+    secret = create_login_link(here.person.user).rsplit("/", 1)[1]
     assert secret not in LoginLink.objects.get().digest
-    assert login_link_use(secret) == here.person.user
+    assert redeem_login_link(secret) == here.person.user
     for used in (secret, "unknown"):
         with pytest.raises(Refusal, match="used or has expired"):
-            login_link_use(used)
-    late = login_link_create(here.person.user).rsplit("/", 1)[1]
+            redeem_login_link(used)
+    late = create_login_link(here.person.user).rsplit("/", 1)[1]
     LoginLink.objects.update(expires_at=timezone.now() - timedelta(seconds=1))
     with pytest.raises(Refusal):
-        login_link_use(late)
+        redeem_login_link(late)
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 def test_of_two_clicks_at_once_one_gets_in(here):
-    secret = login_link_create(here.person.user).rsplit("/", 1)[1]
+    secret = create_login_link(here.person.user).rsplit("/", 1)[1]
     start, outcomes = threading.Barrier(4), []
 
     def click():
         start.wait()
         try:
-            outcomes.append(login_link_use(secret).username)
+            outcomes.append(redeem_login_link(secret).username)
         except Refusal as refusal:
             outcomes.append(refusal.code)
         finally:
@@ -109,11 +109,11 @@ def test_of_two_clicks_at_once_one_gets_in(here):
 
 
 def test_tokens_belong_to_their_owner(here):
-    token_create(here.person.user, "laptop")
+    create_api_token(here.person.user, "laptop")
     key = ApiToken.objects.get().token_key
     with pytest.raises(Refusal, match="not found"):
-        token_revoke(here.root.user, key)
-    token_revoke(here.person.user, key)
+        revoke_api_token(here.root.user, key)
+    revoke_api_token(here.person.user, key)
     assert not ApiToken.objects.filter(revoked_at=None).exists()
 
 

@@ -13,9 +13,9 @@ from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
 from capabilities.services import delegate_capabilities, revoke_issued_token
 from dmsweb.accounts.models import ApiToken
-from dmsweb.accounts.roles import may_give, role_assign, role_set
-from dmsweb.accounts.services import user_switch
-from dmsweb.accounts.token.services import token_create, token_revoke
+from dmsweb.accounts.roles import assign_role, require_can_grant, save_role
+from dmsweb.accounts.services import set_user_active
+from dmsweb.accounts.token.services import create_api_token, revoke_api_token
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +35,7 @@ def post(client, path, **body):
 
 def test_a_token_covers_what_was_chosen_and_the_person_holds(people):
     deployment = people.deploy("bob")
-    client = bearer(token_create(people.bob, "ci", capabilities=[STATUS, LIST]))
+    client = bearer(create_api_token(people.bob, "ci", capabilities=[STATUS, LIST]))
     assert post(client, STATUS, ID=deployment.pk).status_code == 200
     assert client.get("/api/v1/deployments/").json()["total"] == 1
     refused = post(client, SHUTDOWN, ID=deployment.pk)
@@ -47,8 +47,8 @@ def test_a_token_covers_what_was_chosen_and_the_person_holds(people):
         assert answer.json()["capability"]
     assert post(client, NEW).status_code == 403
     # The person's role counts as well, at once.
-    role_assign(people.bob, "viewer")
-    wide = bearer(token_create(people.bob, "all"))
+    assign_role(people.bob, "viewer")
+    wide = bearer(create_api_token(people.bob, "all"))
     refused = post(wide, SHUTDOWN, ID=deployment.pk)
     assert (refused.status_code, "API token" in refused.json()["detail"]) == (403, False)
     assert post(client, STATUS, ID=deployment.pk).status_code == 200
@@ -56,7 +56,7 @@ def test_a_token_covers_what_was_chosen_and_the_person_holds(people):
 
 def test_a_token_for_one_deployment_knows_no_other(people):
     one, other = people.deploy("bob"), people.deploy("bob")
-    client = bearer(token_create(people.bob, "one", deployment=one.pk[:12]))
+    client = bearer(create_api_token(people.bob, "one", deployment=one.pk[:12]))
     assert post(client, STATUS, ID=one.pk).status_code == 200
     assert post(client, STATUS, ID=other.pk).status_code == 404
     assert [row["id"] for row in client.get("/api/v1/deployments/").json()["items"]] == [one.pk]
@@ -72,18 +72,18 @@ def test_a_token_for_one_deployment_knows_no_other(people):
 
 def test_a_narrowed_token_of_an_administrator_is_no_root(people):
     theirs = people.deploy("bob")
-    client = bearer(token_create(people.alice, "ci", capabilities=["/dms/node/deployment"]))
+    client = bearer(create_api_token(people.alice, "ci", capabilities=["/dms/node/deployment"]))
     assert client.get("/api/v1/me/").json()["root"] is False
     assert client.get("/api/v1/deployments/").json()["total"] == 0
     assert post(client, "/dms/node/drain").status_code == 403
-    bound = bearer(token_create(people.alice, "bob's", deployment=theirs.pk))
+    bound = bearer(create_api_token(people.alice, "bob's", deployment=theirs.pk))
     assert [row["id"] for row in bound.get("/api/v1/deployments/").json()["items"]] == [theirs.pk]
     assert post(bound, "/dms/node/deployment/prune").status_code == 403
 
 
 def test_no_token_covers_more_than_its_person_or_the_token_it_was_made_with(people):
     with pytest.raises(Refusal) as caught:
-        token_create(people.bob, capabilities=["/dms/node/drain"])
+        create_api_token(people.bob, capabilities=["/dms/node/drain"])
     assert caught.value.members["capability"] == "/dms/node/drain"
     for bad in (
         {"days": 0},
@@ -93,8 +93,8 @@ def test_no_token_covers_more_than_its_person_or_the_token_it_was_made_with(peop
         {"deployment": "unknown-one"},
     ):
         with pytest.raises(Refusal):
-            token_create(people.bob, **bad)
-    client = bearer(token_create(people.bob, capabilities=["/dms/token", STATUS], days=2))
+            create_api_token(people.bob, **bad)
+    client = bearer(create_api_token(people.bob, capabilities=["/dms/token", STATUS], days=2))
     for body in ({}, {"Capabilities": [LIST]}, {"Capabilities": [STATUS], "Days": 30}):
         answer = post(client, NEW, **body)
         assert answer.status_code == 403, body
@@ -102,8 +102,8 @@ def test_no_token_covers_more_than_its_person_or_the_token_it_was_made_with(peop
     made = post(client, NEW, Capabilities=[STATUS], Days=1)
     assert made.status_code == 200
     assert bearer(made.json()["Token"]).get("/api/v1/me/").status_code == 200
-    assert post(bearer(token_create(people.bob)), NEW, User="alice").status_code == 403
-    assert post(bearer(token_create(people.alice)), NEW, User="bob").status_code == 200
+    assert post(bearer(create_api_token(people.bob)), NEW, User="alice").status_code == 403
+    assert post(bearer(create_api_token(people.alice)), NEW, User="bob").status_code == 200
 
 
 def test_revoked_expired_and_shut_out_are_told_apart(people):
@@ -113,20 +113,20 @@ def test_revoked_expired_and_shut_out_are_told_apart(people):
         assert refused["WWW-Authenticate"]
         return refused.json()["type"].rsplit(":", 1)[1]
 
-    text = token_create(people.bob, "lost")
-    token_revoke(people.bob, text[:15])
+    text = create_api_token(people.bob, "lost")
+    revoke_api_token(people.bob, text[:15])
     assert answer(text) == "token_revoked"
-    late = token_create(people.bob, "late")
+    late = create_api_token(people.bob, "late")
     ApiToken.objects.filter(token_key=late[:15]).update(expiry=timezone.now() - timedelta(seconds=1))
     assert answer(late) == "token_expired"
-    good = token_create(people.bob, "good")
-    user_switch(people.bob, active=False)
+    good = create_api_token(people.bob, "good")
+    set_user_active(people.bob, active=False)
     assert answer(good) == "account_disabled"
     assert answer("x" * 64) == "not_authenticated"
 
 
 def test_making_one_over_rest_is_audited_without_its_text(people):
-    client = bearer(token_create(people.bob, "first"))
+    client = bearer(create_api_token(people.bob, "first"))
     made = client.post(
         "/api/v1/tokens/", {"name": "ci", "capabilities": [LIST]}, content_type="application/json"
     )
@@ -160,24 +160,24 @@ def test_the_page_makes_a_narrow_token(people):
 
 
 def test_a_narrow_token_gives_nobody_what_it_does_not_let_through(people):
-    role_set("host", ["/dms/user", "/dms/node/deployment", "/public"])
-    role_assign(people.bob, "host")
-    role_set("watch", [STATUS])
+    save_role("host", ["/dms/user", "/dms/node/deployment", "/public"])
+    assign_role(people.bob, "host")
+    save_role("watch", [STATUS])
     invite = "/dms/user/invite"
-    refused = post(bearer(token_create(people.bob, "ci", capabilities=[invite])), invite, Role="watch")
+    refused = post(bearer(create_api_token(people.bob, "ci", capabilities=[invite])), invite, Role="watch")
     assert (refused.status_code, refused.json()["capability"]) == (403, STATUS)
     assert "API token in use covers only" in refused.json()["errors"][0]["message"]
     for owner in (people.bob, people.alice):
-        client = bearer(token_create(owner, "ci", capabilities=[invite, STATUS]))
+        client = bearer(create_api_token(owner, "ci", capabilities=[invite, STATUS]))
         assert post(client, invite, Role="watch").status_code == 200
 
 
 def test_what_rests_on_a_revoked_token_is_not_held_any_more(people):
     bob, charlie = people.identity("bob"), people.identity("charlie")
     delegate_capabilities(bob, charlie.did, [SHUTDOWN], timedelta(days=1))
-    role_assign(people.charlie, "viewer")
-    role_set("stop", [SHUTDOWN])
-    may_give(charlie, [SHUTDOWN], "the role stop")
+    assign_role(people.charlie, "viewer")
+    save_role("stop", [SHUTDOWN])
+    require_can_grant(charlie, [SHUTDOWN], "the role stop")
     revoke_issued_token(bob.holding.token)
     with pytest.raises(Refusal, match="may not give"):
-        may_give(charlie, [SHUTDOWN], "the role stop")
+        require_can_grant(charlie, [SHUTDOWN], "the role stop")

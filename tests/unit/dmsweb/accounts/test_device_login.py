@@ -9,9 +9,14 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.device.services import device_begin, device_claim, device_confirm, device_waiting
+from dmsweb.accounts.device.services import (
+    claim_device_token,
+    confirm_device_login,
+    get_pending_device_login,
+    start_device_login,
+)
 from dmsweb.accounts.models import DeviceLogin
-from dmsweb.accounts.token.services import token_find
+from dmsweb.accounts.token.services import authenticate_api_token
 
 SECRET = "a secret of the command line"
 CHALLENGE = hashlib.sha256(SECRET.encode()).hexdigest()
@@ -39,7 +44,10 @@ def test_a_confirmed_code_gives_a_token_once(people, client):
     assert claimed().json() == {"Token": ""}  # to type the code is not yet to agree
     assert "is logged in" in bob.post("/account/device/", {"code": typed, "confirm": "yes"}).content.decode()
     token = claimed().json()["Token"]
-    assert (token_find(token).user, token_find(token).name) == (people.bob, "dms on <b>laptop</b>")
+    assert (authenticate_api_token(token).user, authenticate_api_token(token).name) == (
+        people.bob,
+        "dms on <b>laptop</b>",
+    )
     assert claimed().status_code == 410
     assert bob.post("/account/device/", {"code": typed, "confirm": "yes"}).status_code == 404
 
@@ -53,27 +61,27 @@ def test_a_wrong_code_or_challenge_says_what_is_right(people, client):
 
 
 def test_only_the_first_of_two_confirmations_counts_and_its_token_is_sealed(people):
-    code = device_begin(CHALLENGE, "laptop", "192.0.2.1")
-    first, second = device_waiting(code), device_waiting(code)
-    device_confirm(first, "the first token")
+    code = start_device_login(CHALLENGE, "laptop", "192.0.2.1")
+    first, second = get_pending_device_login(code), get_pending_device_login(code)
+    confirm_device_login(first, "the first token")
     with pytest.raises(Refusal, match="no login waits"):
-        device_confirm(second, "the second token")
+        confirm_device_login(second, "the second token")
     assert b"token" not in bytes(DeviceLogin.objects.get().sealed_token)
-    assert device_claim(SECRET) == "the first token"
+    assert claim_device_token(SECRET) == "the first token"
 
 
 def test_logins_end_and_are_bounded(db, monkeypatch):
     monkeypatch.setitem(NUMBERS.__dict__, "device_logins_max", 4)
-    code = device_begin(CHALLENGE, "laptop", "192.0.2.1")
-    assert device_waiting(code).name == "laptop"
-    device_begin("1" * 64, "another", "192.0.2.1")
+    code = start_device_login(CHALLENGE, "laptop", "192.0.2.1")
+    assert get_pending_device_login(code).name == "laptop"
+    start_device_login("1" * 64, "another", "192.0.2.1")
     with pytest.raises(Refusal, match="DMS_DEVICE_LOGINS_MAX"):
-        device_begin("0" * 64, "one too many", "192.0.2.1")
-    assert device_begin("0" * 64, "of another address", "192.0.2.2")
+        start_device_login("0" * 64, "one too many", "192.0.2.1")
+    assert start_device_login("0" * 64, "of another address", "192.0.2.2")
     DeviceLogin.objects.update(expires_at=timezone.now())
     with pytest.raises(Refusal, match="no login waits"):
-        device_waiting(code)
+        get_pending_device_login(code)
     with pytest.raises(Refusal, match="expired"):
-        device_claim(SECRET)
-    assert device_begin("0" * 64, "again", "192.0.2.1")
+        claim_device_token(SECRET)
+    assert start_device_login("0" * 64, "again", "192.0.2.1")
     assert DeviceLogin.objects.count() == 1

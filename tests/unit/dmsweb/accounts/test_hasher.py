@@ -17,7 +17,7 @@ from django.contrib.auth.hashers import Argon2PasswordHasher, check_password, ma
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.password import hasher
-from dmsweb.accounts.password.hasher import Hasher, Helper, in_turn, slots
+from dmsweb.accounts.password.hasher import Hasher, HashProcess, count_hash_slots, run_hash_request
 from tests.unit.dmsweb.conftest import PASSWORD
 
 pytestmark = pytest.mark.slow
@@ -58,7 +58,7 @@ def test_a_hash_of_an_earlier_release_opens_and_is_replaced(ours, people):
     assert authenticate(username="bob", password=PASSWORD) == people.bob
 
 
-def process_of(helper: Helper) -> subprocess.Popen[bytes]:
+def process_of(helper: HashProcess) -> subprocess.Popen[bytes]:
     assert helper._process is not None
     return helper._process
 
@@ -66,15 +66,15 @@ def process_of(helper: Helper) -> subprocess.Popen[bytes]:
 def test_hashing_gives_way_to_everything_else(ours):
     before = os.getpriority(os.PRIO_PROCESS, 0)
     make_password(PASSWORD)
-    helper = hasher._helpers().get()
-    hasher._helpers().put(helper)
+    helper = hasher._get_helper_pool().get()
+    hasher._get_helper_pool().put(helper)
     assert os.getpriority(os.PRIO_PROCESS, process_of(helper).pid) == min(19, before + NUMBERS.password_nice)
     assert os.getpriority(os.PRIO_PROCESS, 0) == before
 
 
 def test_no_more_are_hashed_at_once_than_there_are_helpers(ours, monkeypatch):
     encoded = make_password(PASSWORD)
-    busy = [hasher._helpers().get() for _ in range(slots())]
+    busy = [hasher._get_helper_pool().get() for _ in range(count_hash_slots())]
     try:
         monkeypatch.setattr(hasher, "NUMBERS", replace(NUMBERS, password_wait_s=0.05))
         with pytest.raises(Refusal) as caught:
@@ -83,41 +83,41 @@ def test_no_more_are_hashed_at_once_than_there_are_helpers(ours, monkeypatch):
         assert caught.value.members["retry_after_s"] >= 1
     finally:
         for helper in busy:
-            hasher._helpers().put(helper)
+            hasher._get_helper_pool().put(helper)
     monkeypatch.undo()
-    assert 1 <= slots() <= max(1, (os.cpu_count() or 1) // 2)
+    assert 1 <= count_hash_slots() <= max(1, (os.cpu_count() or 1) // 2)
 
 
 def test_beyond_the_places_nobody_waits(ours, monkeypatch):
-    monkeypatch.setattr(hasher, "_places", threading.Semaphore(0))
+    monkeypatch.setattr(hasher, "_queue_slots", threading.Semaphore(0))
     with pytest.raises(Refusal, match="too many passwords"):
         make_password(PASSWORD)
 
 
 def test_a_helper_that_ended_is_replaced_and_one_that_hangs_is_ended(ours):
-    helper = Helper()
+    helper = HashProcess()
     asked = {"secret": PASSWORD, "salt": "s" * 16, "passes": 1, "memory_kib": 64}
-    first = helper.ask(asked, time.monotonic() + 10)
+    first = helper.send_request(asked, time.monotonic() + 10)
     before = process_of(helper)
     before.kill()
     before.wait()
-    assert helper.ask(asked, time.monotonic() + 10) == first
+    assert helper.send_request(asked, time.monotonic() + 10) == first
     hanging = process_of(helper)
     hanging.send_signal(signal.SIGSTOP)
     with pytest.raises(TimeoutError):
-        helper.ask(asked, time.monotonic() + 0.05)
+        helper.send_request(asked, time.monotonic() + 0.05)
     assert hanging.returncode == -signal.SIGKILL
-    assert helper.ask(asked, time.monotonic() + 10) == first
-    helper.end()
+    assert helper.send_request(asked, time.monotonic() + 10) == first
+    helper.kill()
 
 
 def test_a_helper_without_work_ends(monkeypatch):
     monkeypatch.setattr(hasher, "NUMBERS", replace(NUMBERS, password_helper_idle_s=0.0))
-    assert hasher._start().wait(10) == 0
+    assert hasher._start_helper_process().wait(10) == 0
 
 
 def test_a_helper_ends_with_whoever_started_it():
-    helper = hasher._start()
+    helper = hasher._start_helper_process()
     assert helper.stdin is not None
     helper.stdin.close()
     assert helper.wait(10) == 0
@@ -140,9 +140,9 @@ def test_a_name_nobody_has_costs_one_hash_as_a_wrong_password_does(ours, people,
 
     def counted(work):
         costs.append(work)
-        return in_turn(work)
+        return run_hash_request(work)
 
-    monkeypatch.setattr(hasher, "in_turn", counted)
+    monkeypatch.setattr(hasher, "run_hash_request", counted)
     for name in ("bob", "charlie", "nobody"):
         costs.clear()
         assert authenticate(username=name, password="wrong") is None

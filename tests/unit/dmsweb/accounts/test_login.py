@@ -19,12 +19,12 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry, TeamMembership
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.invitation.services import invite
+from dmsweb.accounts.invitation.services import invite_person
 from dmsweb.accounts.login.adapters import FactorAdapter
 from dmsweb.accounts.models import PersonInvitation, User
 from dmsweb.accounts.password import hasher
-from dmsweb.accounts.roles import role_assign, role_of, role_set
-from dmsweb.accounts.services import login_link_create
+from dmsweb.accounts.roles import assign_role, get_role_name, save_role
+from dmsweb.accounts.services import create_login_link
 from node.actors import invocation
 from tests.unit.dmsweb.conftest import PASSWORD
 
@@ -41,7 +41,7 @@ def same_half_minute(monkeypatch):
 
 
 def link(people, **changes):
-    return invite(by=people.identity("alice"), **{"role": "viewer", **changes})[1]
+    return invite_person(by=people.identity("alice"), **{"role": "viewer", **changes})[1]
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_an_invitation_makes_one_account_with_its_role(people):
     made = client.post(path, {"name": "dora", "password": PASSWORD})
     assert made["Location"] == "/"
     dora = User.objects.get(username="dora")
-    assert role_of(dora.identity) == "viewer"
+    assert get_role_name(dora.identity) == "viewer"
     assert client.get("/").status_code == 200
     again = Client().post(path, {"name": "eve", "password": PASSWORD})
     assert again.status_code == 403
@@ -96,15 +96,15 @@ def test_an_invitation_that_ended_or_is_unknown_says_so(people):
 
 
 def test_nobody_invites_to_more_than_they_hold(people):
-    role_set("host", ["/dms/user", "/public", "/dms/node/hardware"])
-    role_assign(people.bob, "host")
+    save_role("host", ["/dms/user", "/public", "/dms/node/hardware"])
+    assign_role(people.bob, "host")
     with pytest.raises(Refusal) as caught:
-        invite(by=people.identity("bob"), role="admin")
+        invite_person(by=people.identity("bob"), role="admin")
     assert caught.value.code == "not_authorized"
-    role_set("guest", ["/dms/node/hardware"])
-    path = invite(by=people.identity("bob"), role="guest")[1]
+    save_role("guest", ["/dms/node/hardware"])
+    path = invite_person(by=people.identity("bob"), role="guest")[1]
     # What the host may give is looked at again when the link is used.
-    role_set("host", ["/dms/user"])
+    save_role("host", ["/dms/user"])
     answer = Client().post(path, {"name": "eve", "password": PASSWORD})
     assert answer.status_code == 403
     assert not User.objects.filter(username="eve").exists()
@@ -169,7 +169,7 @@ def test_too_many_tries_hear_when_to_come_back(people):
 
 def test_where_a_hash_finds_no_place_every_page_says_when_to_come_back(people, settings, monkeypatch):
     settings.PASSWORD_HASHERS = ["dmsweb.accounts.password.hasher.Hasher"]
-    monkeypatch.setattr(hasher, "_places", threading.Semaphore(0))
+    monkeypatch.setattr(hasher, "_queue_slots", threading.Semaphore(0))
     asked = [
         Client().post("/login/", {"username": "nobody", "password": PASSWORD}),
         Client().post(link(people), {"name": "dora", "password": PASSWORD}),
@@ -225,7 +225,7 @@ def test_who_came_by_a_link_sets_a_password_before_factors(people):
     people.bob.set_unusable_password()
     people.bob.save()
     client = Client()
-    client.post(login_link_create(people.bob))
+    client.post(create_login_link(people.bob))
     for path in ("/account/2fa/totp/activate/", "/account/2fa/webauthn/add/"):
         asked = client.get(path)
         assert asked["Location"].startswith("/account/password/set/?next=")
@@ -353,9 +353,9 @@ def test_the_admin_has_no_login_of_its_own(people):
 
 
 def test_who_is_shut_out_does_not_get_in(people):
-    from dmsweb.accounts.services import user_switch
+    from dmsweb.accounts.services import set_user_active
 
-    user_switch(people.bob, active=False)
+    set_user_active(people.bob, active=False)
     client = Client()
     client.post("/login/", BOB)
     assert client.get("/").status_code == 302

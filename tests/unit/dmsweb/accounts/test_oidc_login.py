@@ -14,12 +14,12 @@ from django.test import Client
 
 from capabilities.models import AuditEntry, TeamMembership
 from capabilities.people.services import create_organisation, create_team
-from dmsweb.accounts.invitation.services import invite
+from dmsweb.accounts.invitation.services import invite_person
 from dmsweb.accounts.models import User
-from dmsweb.accounts.openid.rules.claims import claims_of
-from dmsweb.accounts.openid.rules.discovery import Distrusted, discovered
-from dmsweb.accounts.openid.rules.groups import GroupRule, group_rules
-from dmsweb.accounts.roles import role_assign, role_of, role_set
+from dmsweb.accounts.openid.rules.claims import verify_id_token
+from dmsweb.accounts.openid.rules.discovery import UntrustedProviderError, validate_discovery_document
+from dmsweb.accounts.openid.rules.groups import GroupRule, parse_group_rules
+from dmsweb.accounts.roles import assign_role, get_role_name, save_role
 from tests.support.identity_provider import KEY_ID, identity_provider
 from tests.unit.dmsweb.conftest import PASSWORD
 
@@ -88,7 +88,7 @@ def test_groups_give_roles_and_teams_at_each_login(people, provider, settings):
     create_organisation(alice, "lab")
     for name in ("lab/vision", "lab/sound"):
         create_team(alice, name)
-    settings.OIDC_GROUPS = group_rules(
+    settings.OIDC_GROUPS = parse_group_rules(
         "cn=staff,dc=x=operator; /vision = lab/vision:deployer; /sound=lab/sound; /gone=lab/gone"
     )
     bob = people.identity("bob")
@@ -97,7 +97,7 @@ def test_groups_give_roles_and_teams_at_each_login(people, provider, settings):
         provider.changed_userinfo = {"groups": list(groups)}
         assert log_in(Client(), provider)["Location"] == "/"
         teams = TeamMembership.objects.filter(identity=bob).select_related("team__organisation", "role")
-        return role_of(bob), {str(row.team): row.role.name for row in teams}
+        return get_role_name(bob), {str(row.team): row.role.name for row in teams}
 
     assert told("cn=staff,dc=x", "/vision", "/gone") == ("operator", {"lab/vision": "deployer"})
     entry = AuditEntry.objects.get(path="/dms/me/provider/groups")
@@ -109,7 +109,7 @@ def test_groups_give_roles_and_teams_at_each_login(people, provider, settings):
     # The last administrator stays one.
     SocialAccount.objects.update(user=people.alice)
     assert log_in(Client(), provider)["Location"] == "/"
-    assert role_of(alice) == "admin"
+    assert get_role_name(alice) == "admin"
 
 
 OVERAGE = {
@@ -122,7 +122,9 @@ KEPT, LOST = ("operator", {"lab/vision": "deployer"}), ("viewer", {})
 def after_login(people, provider) -> tuple[str, dict[str, str]]:
     assert log_in(Client(), provider)["Location"] == "/"
     bob = people.identity("bob")
-    return role_of(bob), {str(row.team): row.role.name for row in TeamMembership.objects.filter(identity=bob)}
+    return get_role_name(bob), {
+        str(row.team): row.role.name for row in TeamMembership.objects.filter(identity=bob)
+    }
 
 
 @pytest.fixture
@@ -149,7 +151,7 @@ def lab(people, provider) -> None:
 def test_a_role_and_teams_go_only_if_the_provider_says_so(
     people, provider, lab, settings, claims, userinfo, omits_empty, wanted
 ):
-    settings.OIDC_GROUPS = group_rules("staff=operator; staff=lab/vision:deployer")
+    settings.OIDC_GROUPS = parse_group_rules("staff=operator; staff=lab/vision:deployer")
     settings.OIDC_OMITS_EMPTY_GROUPS = omits_empty
     provider.changed_userinfo = {"groups": ["staff"]}
     assert after_login(people, provider) == KEPT
@@ -158,10 +160,12 @@ def test_a_role_and_teams_go_only_if_the_provider_says_so(
 
 
 def test_without_groups_the_rules_for_everybody_only_add(people, provider, lab, settings):
-    role_assign(people.bob, "viewer")
-    settings.OIDC_GROUPS = group_rules("guests=viewer; *=deployer")
+    assign_role(people.bob, "viewer")
+    settings.OIDC_GROUPS = parse_group_rules("guests=viewer; *=deployer")
     assert after_login(people, provider) == ("viewer", {})
-    settings.OIDC_GROUPS = group_rules("staff=operator; *=deployer; staff=lab/vision:deployer; *=lab/vision")
+    settings.OIDC_GROUPS = parse_group_rules(
+        "staff=operator; *=deployer; staff=lab/vision:deployer; *=lab/vision"
+    )
     assert after_login(people, provider) == ("deployer", {"lab/vision": "viewer"})
     provider.changed_userinfo = {"groups": ["staff"]}
     assert after_login(people, provider) == KEPT
@@ -170,11 +174,11 @@ def test_without_groups_the_rules_for_everybody_only_add(people, provider, lab, 
 
 
 def test_groups_are_written_as_the_manual_says():
-    assert group_rules("") == ()
-    assert group_rules("*=viewer;") == (GroupRule("*", "viewer"),)
+    assert parse_group_rules("") == ()
+    assert parse_group_rules("*=viewer;") == (GroupRule("*", "viewer"),)
     for wrong in ("staff", "=viewer", "staff=", "staff=a/b/c", "staff=lab/vision:"):
         with pytest.raises(ValueError, match="DMS_OIDC_GROUPS"):
-            group_rules(wrong)
+            parse_group_rules(wrong)
 
 
 def test_a_logout_at_the_provider_ends_the_logins_that_follow_from_it(people, provider):
@@ -220,10 +224,10 @@ def test_somebody_new_needs_an_invitation_in_the_same_browser(people, provider):
     assert b"No account here yet" in answer.content
     assert not User.objects.filter(username="paula").exists()
     client = Client()
-    client.get(invite(by=people.identity("alice"), role="viewer")[1])
+    client.get(invite_person(by=people.identity("alice"), role="viewer")[1])
     assert log_in(client, provider)["Location"] == "/"
     paula = User.objects.get(username="paula")
-    assert role_of(paula.identity) == "viewer"
+    assert get_role_name(paula.identity) == "viewer"
     assert not paula.has_usable_password()
     # From now on without one.
     assert log_in(Client(), provider)["Location"] == "/"
@@ -233,22 +237,22 @@ def test_somebody_new_needs_an_invitation_in_the_same_browser(people, provider):
 def test_a_name_that_the_provider_does_not_tell_is_the_invitations(people, provider, offered, made):
     provider.changed_userinfo = {"preferred_username": None}
     client = Client()
-    client.get(invite(by=people.identity("alice"), role="viewer", name=offered)[1])
+    client.get(invite_person(by=people.identity("alice"), role="viewer", name=offered)[1])
     assert log_in(client, provider)["Location"] == "/"
     assert SocialAccount.objects.get().user.username == made
 
 
 def test_an_invitation_that_cannot_be_given_any_more_makes_no_account(people, provider):
-    from dmsweb.accounts.roles import role_assign
+    from dmsweb.accounts.roles import assign_role
 
-    role_set("host", ["/dms/user", "/public", "/dms/node/hardware"])
-    role_set("guest", ["/dms/node/hardware"])
-    role_assign(people.bob, "host")
-    path = invite(by=people.identity("bob"), role="guest")[1]
+    save_role("host", ["/dms/user", "/public", "/dms/node/hardware"])
+    save_role("guest", ["/dms/node/hardware"])
+    assign_role(people.bob, "host")
+    path = invite_person(by=people.identity("bob"), role="guest")[1]
     client = Client()
     client.get(path)
     asked = leave(client, provider)
-    role_set("host", ["/dms/user"])
+    save_role("host", ["/dms/user"])
     answer = client.get(BACK, {"code": "c", "state": asked["state"]})
     assert answer.status_code == 403
     assert b"This invitation does not work" in answer.content
@@ -363,27 +367,27 @@ def test_a_provider_that_is_down_is_said(people, settings, provider):
 def test_symmetric_and_unsigned_tokens_are_refused():
     with identity_provider() as running:
         told = {"issuer": running.url, "client": running.client, "nonce": ""}
-        claims = claims_of(running.id_token(), running.keys(), **told)
+        claims = verify_id_token(running.id_token(), running.keys(), **told)
         assert claims["sub"] == running.sub
         for token in (
             jwt.encode(claims, "", "none", headers={"kid": KEY_ID}),
             jwt.encode(claims, "s" * 64, "HS256", headers={"kid": KEY_ID}),
         ):
-            with pytest.raises(Distrusted, match="not accepted here"):
-                claims_of(token, running.keys(), **told)
+            with pytest.raises(UntrustedProviderError, match="not accepted here"):
+                verify_id_token(token, running.keys(), **told)
         # A key without an id is found when it is the only one; among several nobody guesses.
         unnamed = jwt.encode(claims, running.key, "RS256")
-        assert claims_of(unnamed, running.keys(), **told)["sub"] == running.sub
+        assert verify_id_token(unnamed, running.keys(), **told)["sub"] == running.sub
         two = {"keys": running.keys()["keys"] * 2}
-        with pytest.raises(Distrusted, match="does not publish"):
-            claims_of(unnamed, two, **told)
+        with pytest.raises(UntrustedProviderError, match="does not publish"):
+            verify_id_token(unnamed, two, **told)
         no_keys: list[Any] = [None, [], {"keys": []}, {"keys": "x"}]
         for keys in no_keys:
-            with pytest.raises(Distrusted):
-                claims_of(unnamed, keys, **told)
+            with pytest.raises(UntrustedProviderError):
+                verify_id_token(unnamed, keys, **told)
 
 
 @pytest.mark.parametrize("document", [None, [], {}, {"issuer": 1}])
 def test_a_discovery_document_that_is_none(document):
-    with pytest.raises(Distrusted):
-        discovered(document, "https://id.example")
+    with pytest.raises(UntrustedProviderError):
+        validate_discovery_document(document, "https://id.example")

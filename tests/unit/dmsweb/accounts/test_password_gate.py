@@ -12,7 +12,7 @@ from django.urls import reverse
 
 from capabilities.config.numbers import NUMBERS
 from dmsweb.accounts.password import middleware
-from dmsweb.accounts.password.gate import PasswordGate, Places
+from dmsweb.accounts.password.gate import PasswordCheckQueue, PasswordGate
 from dmsweb.api.limits import BodyLimit
 
 QUICK = replace(NUMBERS, password_checks_per_s=1000.0, password_refusal_min_s=0.0)
@@ -64,38 +64,46 @@ async def ask(gate, sent=None, body=b"", **kwargs):
 
 
 def gate_for(application, numbers=QUICK):
-    return PasswordGate(application, checks=middleware.checks, answer=middleware.answer, numbers=numbers)
+    return PasswordGate(
+        application,
+        checks=middleware.is_password_path,
+        answer=middleware.render_busy_response,
+        numbers=numbers,
+    )
 
 
 async def test_they_begin_one_after_the_other(clock):
-    places = Places(replace(NUMBERS, password_checks_per_s=4.0), clock)
-    assert [await places.take(f"192.0.2.{number}") for number in range(3)] == [0.0, 0.25, 0.5]
+    places = PasswordCheckQueue(replace(NUMBERS, password_checks_per_s=4.0), clock)
+    assert [await places.acquire_slot(f"192.0.2.{number}") for number in range(3)] == [0.0, 0.25, 0.5]
     clock.now += 10
-    assert await places.take("192.0.2.9") == 0.0
+    assert await places.acquire_slot("192.0.2.9") == 0.0
 
 
 async def test_no_more_are_inside_than_there_are_places(clock):
-    places = Places(clock=clock)
-    taken = [await places.take(f"192.0.2.{number}") for number in range(NUMBERS.password_checks_at_once + 3)]
+    places = PasswordCheckQueue(clock=clock)
+    taken = [
+        await places.acquire_slot(f"192.0.2.{number}")
+        for number in range(NUMBERS.password_checks_at_once + 3)
+    ]
     assert [wait is None for wait in taken] == [False] * NUMBERS.password_checks_at_once + [True] * 3
-    places.leave()
-    assert await places.take("198.51.100.1") is not None
+    places.release_slot()
+    assert await places.acquire_slot("198.51.100.1") is not None
 
 
 async def test_who_has_not_tried_finds_a_place_among_many_who_have(clock):
-    places = Places(clock=clock)
+    places = PasswordCheckQueue(clock=clock)
     crowd = [f"192.0.2.{number}" for number in range(50)]
     leaves: list[float] = []
     for turn in range(3_000):
         clock.now += 0.02
         while leaves and leaves[0] <= clock.now:
-            places.leave()
+            places.release_slot()
             leaves.pop(0)
-        wait = await places.take(crowd[turn % 50])
+        wait = await places.acquire_slot(crowd[turn % 50])
         if wait is not None:
             leaves.append(clock.now + wait + 0.3)
         if turn > 700 and turn % 150 == 0:
-            wait = await places.take(f"198.51.100.{turn // 150}")
+            wait = await places.acquire_slot(f"198.51.100.{turn // 150}")
             assert wait is not None
             assert wait <= NUMBERS.password_checks_at_once / NUMBERS.password_checks_per_s
             leaves.append(clock.now + wait + 0.3)
@@ -103,18 +111,18 @@ async def test_who_has_not_tried_finds_a_place_among_many_who_have(clock):
 
 
 async def test_one_address_alone_does_not_take_all_places(clock):
-    places = Places(clock=clock)
-    taken = [await places.take("192.0.2.1") for _ in range(NUMBERS.password_checks_at_once)]
+    places = PasswordCheckQueue(clock=clock)
+    taken = [await places.acquire_slot("192.0.2.1") for _ in range(NUMBERS.password_checks_at_once)]
     assert taken.count(None) >= NUMBERS.password_checks_at_once / 2
-    assert await places.take("192.0.2.2") is not None
+    assert await places.acquire_slot("192.0.2.2") is not None
 
 
 async def test_two_processes_share_the_pace_and_the_queue(clock):
     both = [
-        Places(replace(NUMBERS, password_checks_per_s=4.0, password_checks_at_once=3), clock)
+        PasswordCheckQueue(replace(NUMBERS, password_checks_per_s=4.0, password_checks_at_once=3), clock)
         for _ in range(2)
     ]
-    waits = [await both[number % 2].take(f"192.0.2.{number}") for number in range(6)]
+    waits = [await both[number % 2].acquire_slot(f"192.0.2.{number}") for number in range(6)]
     assert waits == [0.0, 0.25, 0.5, 0.75, None, None]
 
 
@@ -135,15 +143,15 @@ def test_the_excess_is_answered_without_asking_anything():
         assert (await ask(gate, address="198.51.100.1"))["status"] == 200
         return refused
 
-    middleware.answer()  # rendered before: nothing else is needed
+    middleware.render_busy_response()  # rendered before: nothing else is needed
     with patch("django.db.backends.base.base.BaseDatabaseWrapper.cursor", side_effect=AssertionError):
         refused = asyncio.run(run())
     assert refused["status"] == 429
     headers = dict(refused["headers"])
     assert int(headers[b"retry-after"]) >= 1
     assert headers[b"content-security-policy"]
-    assert b"Too many passwords" in middleware.answer()[1]
-    assert b"Log out" not in middleware.answer()[1]
+    assert b"Too many passwords" in middleware.render_busy_response()[1]
+    assert b"Log out" not in middleware.render_busy_response()[1]
 
 
 def test_a_login_takes_no_place_before_its_body_has_come():
@@ -227,14 +235,14 @@ def test_pages_and_other_posts_pass():
     ],
 )
 def test_every_way_to_a_hash_is_gated(name, args):
-    assert middleware.checks(reverse(name, args=args))
+    assert middleware.is_password_path(reverse(name, args=args))
 
 
 @pytest.mark.parametrize(
     "path", ["/", "/login/link/x", "/account/2fa/authenticate/", "/api/v1/actor/send", "/x/login/"]
 )
 def test_nothing_else_is(path):
-    assert not middleware.checks(path)
+    assert not middleware.is_password_path(path)
 
 
 def test_the_gate_stands_in_the_sites_application():

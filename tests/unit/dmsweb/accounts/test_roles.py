@@ -22,8 +22,15 @@ from capabilities.services import (
     is_root,
     revoke_issued_token,
 )
-from dmsweb.accounts.roles import LIFETIME, role_assign, role_of, role_remove, role_set, roles_ensure
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.roles import (
+    LIFETIME,
+    assign_role,
+    get_role_name,
+    reconcile_roles,
+    remove_role,
+    save_role,
+)
+from dmsweb.accounts.services import create_user
 from dmsweb.celery import app
 from node.actors import invocation
 from workers.runtime.schedule import BEAT_SCHEDULE
@@ -48,43 +55,43 @@ def may(people, name, *paths):
 
 
 def test_a_role_counts_at_once_and_the_one_before_it_no_more(people):
-    assert role_of(people.identity("bob")) == "deployer"
+    assert get_role_name(people.identity("bob")) == "deployer"
     assert may(people, "bob", NEW, STATUS, DRAIN) == [True, True, False]
     before = people.bob.identity.holding.token
-    role_assign(people.bob, "viewer")
+    assign_role(people.bob, "viewer")
     assert may(people, "bob", NEW, STATUS, DRAIN) == [False, True, False]
     before.refresh_from_db()
     assert before.revoked_at
-    role_assign(people.bob, "operator")
+    assign_role(people.bob, "operator")
     assert may(people, "bob", NEW, STATUS, DRAIN) == [True, True, True]
 
 
 def test_what_was_handed_on_outlives_its_giver_s_role_until_that_becomes_less(people):
     bob = people.identity("bob")
-    role_set("on-call", [STATUS])
-    role_assign(people.bob, "on-call")
+    save_role("on-call", [STATUS])
+    assign_role(people.bob, "on-call")
     delegate_capabilities(bob, GUEST, [STATUS], timedelta(days=1))
-    role_set("on-call", [STATUS, DRAIN])
+    save_role("on-call", [STATUS, DRAIN])
     assert may(people, "bob", STATUS, DRAIN) == [True, True]
     assert allowed(GUEST, STATUS)
     Token.objects.filter(owner=bob).update(expires_at=timezone.now() + LIFETIME / 3)
-    assert roles_ensure() == 1
-    role_assign(people.bob, "operator")
+    assert reconcile_roles() == 1
+    assign_role(people.bob, "operator")
     assert allowed(GUEST, STATUS)
     # What is handed on now rests on the token that lasts.
     assert (
         delegate_capabilities(bob, GUEST, [STATUS], LIFETIME / 2).expires_ns
         > time.time_ns() + LIFETIME.total_seconds() * 0.4e9
     )
-    role_set("drains", [DRAIN])
-    role_assign(people.bob, "drains")
+    save_role("drains", [DRAIN])
+    assign_role(people.bob, "drains")
     assert not allowed(GUEST, STATUS)
     assert may(people, "bob", STATUS, DRAIN) == [False, True]
 
 
 def test_a_role_of_ones_own_holds_what_every_account_needs_for_itself(people):
-    role_set("on-call", [STATUS])
-    role_assign(people.bob, "on-call")
+    save_role("on-call", [STATUS])
+    assign_role(people.bob, "on-call")
     client = people.client("bob")
     page = client.get("/").content.decode()
     for name in ("tokens", "teams"):
@@ -102,13 +109,13 @@ def test_a_role_of_ones_own_holds_what_every_account_needs_for_itself(people):
 
 def test_an_administrator_is_a_root_and_the_last_one_stays(people):
     with pytest.raises(Refusal) as caught:
-        role_assign(people.alice, "viewer")
+        assign_role(people.alice, "viewer")
     assert caught.value.code == "last_administrator"
-    role_assign(people.bob, "admin")
+    assign_role(people.bob, "admin")
     people.bob.refresh_from_db()
     assert is_root(people.identity("bob"))
     assert people.bob.is_staff
-    role_assign(people.alice, "viewer")
+    assign_role(people.alice, "viewer")
     people.alice.refresh_from_db()
     assert not is_root(people.identity("alice"))
     assert not people.alice.is_staff
@@ -116,45 +123,45 @@ def test_an_administrator_is_a_root_and_the_last_one_stays(people):
 
 
 def test_nobody_gives_or_takes_more_than_they_hold(people):
-    role_set("people", ["/dms/user", "/dms/role", "/public"])
-    role_assign(people.bob, "people")
+    save_role("people", ["/dms/user", "/dms/role", "/public"])
+    assign_role(people.bob, "people")
     bob = people.identity("bob")
     for role in ("admin", "operator", "deployer"):
         with pytest.raises(Refusal) as caught:
-            role_assign(people.charlie, role, by=bob)
+            assign_role(people.charlie, role, by=bob)
         assert caught.value.code == "not_authorized"
         assert caught.value.members["capability"]
     with pytest.raises(Refusal):
-        role_set("all", ["/"], by=bob)
+        save_role("all", ["/"], by=bob)
     with pytest.raises(Refusal):
-        role_assign(people.alice, "people", by=bob)
-    assert role_set("less", ["/dms/user/list"], by=bob).capabilities == ["/dms/user/list"]
+        assign_role(people.alice, "people", by=bob)
+    assert save_role("less", ["/dms/user/list"], by=bob).capabilities == ["/dms/user/list"]
     with pytest.raises(Refusal) as caught:
         invocation.invoke(identity=bob, path="/dms/user/disable", payload={"Name": "alice"}, source="rest")
     assert caught.value.code == "not_authorized"
 
 
 def test_changing_a_role_changes_what_its_holders_may_do(people):
-    role_set("on-call", [STATUS])
-    role_assign(people.bob, "on-call")
+    save_role("on-call", [STATUS])
+    assign_role(people.bob, "on-call")
     assert may(people, "bob", STATUS, DRAIN) == [True, False]
-    role_set("on-call", [DRAIN])
+    save_role("on-call", [DRAIN])
     assert may(people, "bob", STATUS, DRAIN) == [False, True]
     with pytest.raises(Refusal) as caught:
-        role_remove("on-call")
+        remove_role("on-call")
     assert "bob" in caught.value.detail
-    role_assign(people.bob, "viewer")
-    role_remove("on-call")
+    assign_role(people.bob, "viewer")
+    remove_role("on-call")
     assert not Role.objects.filter(name="on-call").exists()
     for bad in (
-        lambda: role_set("viewer", ["/"]),
-        lambda: role_remove("viewer"),
-        lambda: role_set("A", ["x"]),
+        lambda: save_role("viewer", ["/"]),
+        lambda: remove_role("viewer"),
+        lambda: save_role("A", ["x"]),
     ):
         with pytest.raises(Refusal):
             bad()
     with pytest.raises(Refusal, match="not found"):
-        role_assign(people.bob, "nothing")
+        assign_role(people.bob, "nothing")
 
 
 def test_older_accounts_get_what_this_release_adds_once(people):
@@ -164,24 +171,24 @@ def test_older_accounts_get_what_this_release_adds_once(people):
     grant_capabilities(get_site_identity(), bob.did, OLD, LIFETIME)
     grant_capabilities(get_site_identity(), bob.did, ["/dms/node/logger"], LIFETIME)
     assert may(people, "bob", "/dms/token/list") == [False]
-    assert roles_ensure() == 1
+    assert reconcile_roles() == 1
     assert may(people, "bob", "/dms/token/list", NEW, "/dms/node/logger/status") == [True, True, True]
-    assert role_of(bob) == "deployer"
+    assert get_role_name(bob) == "deployer"
     count = Token.objects.count()
-    assert roles_ensure() == 0
+    assert reconcile_roles() == 0
     assert Token.objects.count() == count
 
 
 def test_what_somebody_revoked_stays_revoked(people):
     revoke_issued_token(people.bob.identity.holding.token)
-    assert roles_ensure() == 0
+    assert reconcile_roles() == 0
     assert may(people, "bob", NEW) == [False]
 
 
 def test_with_a_role_s_token_the_former_ones_are_revoked(people):
-    role_set("on-call", [STATUS])
-    role_assign(people.bob, "on-call")
-    role_assign(people.bob, "operator")
+    save_role("on-call", [STATUS])
+    assign_role(people.bob, "on-call")
+    assign_role(people.bob, "operator")
     assert may(people, "bob", STATUS, DRAIN) == [True, True]
     revoke_issued_token(Token.objects.get(holding__identity=people.identity("bob")))
     assert may(people, "bob", STATUS, DRAIN) == [False, False]
@@ -191,7 +198,7 @@ def test_an_operator_sees_what_everybody_runs(people):
     deployment = people.deploy("bob")
     path = f"/deployments/{deployment.pk}/"
     assert people.client("charlie").get(path).status_code == 404
-    role_assign(people.charlie, "operator")
+    assign_role(people.charlie, "operator")
     client = people.client("charlie")
     assert client.get(path).status_code == 200
     client.post(f"{path}shutdown/")
@@ -226,7 +233,7 @@ def test_the_doors_to_people_are_audited(people):
 
 
 def test_a_viewer_is_offered_nothing_that_changes(people):
-    role_assign(user_create("vera", "correct horse battery"), "viewer")
+    assign_role(create_user("vera", "correct horse battery"), "viewer")
     from django.test import Client
 
     from dmsweb.accounts.models import User

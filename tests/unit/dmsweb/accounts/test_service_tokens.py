@@ -15,8 +15,8 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment, ServiceToken
-from dmsweb.accounts.services import user_switch
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.services import set_user_active
+from dmsweb.accounts.token.services import create_api_token
 from dmsweb.proxy import gate
 from node.actors.invocation import invoke
 from tests.unit.deployments import world
@@ -89,7 +89,7 @@ ENDS = {
     "revoked by its creator": lambda scene: scene.ask("charlie", "revoke", Key=scene.made["Key"]),
     "revoked by the owner": lambda scene: scene.ask("bob", "revoke", Key=scene.made["Key"]),
     "expired": lambda scene: ServiceToken.objects.update(expires_at=timezone.now()),
-    "account disabled": lambda scene: user_switch(scene.people.charlie, active=False),
+    "account disabled": lambda scene: set_user_active(scene.people.charlie, active=False),
     "share lowered": lambda scene: scene.shop.ask("share", ID="shop", With="charlie", Level="see"),
     "service dropped and added": lambda scene: (
         scene.shop.apply(api=described()),
@@ -124,7 +124,7 @@ def test_people_who_only_use_a_deployment_see_only_their_own_tokens(people: Any)
 
 def test_a_token_does_not_outlast_the_api_token_that_creates_it(people: Any, client: Any) -> None:
     Scene(people, Service())
-    headers = {"authorization": f"Bearer {token_create(people.bob, days=1)}"}
+    headers = {"authorization": f"Bearer {create_api_token(people.bob, days=1)}"}
 
     def new(**more: Any) -> Any:
         path = "/api/v1/dms/node/deployment/open/token/new"

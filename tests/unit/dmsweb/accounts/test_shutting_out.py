@@ -21,10 +21,10 @@ from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context, list_held_tokens
 from capabilities.token.rules.tokens import TokenList, issue_token
 from deployments.engine.advance import deployment_advance
-from dmsweb.accounts.invitation.services import invite
+from dmsweb.accounts.invitation.services import invite_person
 from dmsweb.accounts.models import LoginLink, PersonInvitation, User
-from dmsweb.accounts.roles import role_assign, role_set, roles_ensure
-from dmsweb.accounts.services import login_link_create, user_create, user_switch
+from dmsweb.accounts.roles import assign_role, reconcile_roles, save_role
+from dmsweb.accounts.services import create_login_link, create_user, set_user_active
 from node.actors import invocation
 from node.models import Invitation
 
@@ -58,36 +58,36 @@ def trusted():
 
 @pytest.fixture
 def dora(people):
-    return user_create("dora", admin=True)
+    return create_user("dora", admin=True)
 
 
 @pytest.fixture
 def bob(people):
     """Return Bob, who may let the node trust others within Bob's own rights."""
-    role_set("trusts", [LIST, DRAIN, "/dms/cap/require"])
-    role_assign(people.bob, "trusts")
+    save_role("trusts", [LIST, DRAIN, "/dms/cap/require"])
+    assign_role(people.bob, "trusts")
     return people.identity("bob")
 
 
 def test_an_administrator_who_is_shut_out_lets_nobody_in_any_more(people, dora):
-    link = invite(by=dora.identity, role="admin")[1]
-    login_link_create(dora)
+    link = invite_person(by=dora.identity, role="admin")[1]
+    create_login_link(dora)
     now = timezone.now()
     Invitation.objects.create(did=GUEST, created_by=dora.identity, expires_at=now, member_until=now)
-    user_switch(dora, active=False)
+    set_user_active(dora, active=False)
     assert not allowed(dora.identity.did, "/")
     answer = Client().post(link, {"name": "dora2", "password": "correct horse battery"})
     assert answer.status_code == 403
     assert not User.objects.filter(username="dora2").exists()
     assert not LoginLink.objects.exists()
     assert Invitation.objects.get().ended_at
-    user_switch(dora, active=True)
+    set_user_active(dora, active=True)
     assert allowed(dora.identity.did, "/")
     assert Client().get(link).status_code == 403
 
 
 def test_an_invitation_counts_only_while_whoever_made_it_is_let_in(people, dora):
-    link = invite(by=dora.identity, role="viewer")[1]
+    link = invite_person(by=dora.identity, role="viewer")[1]
     User.objects.filter(pk=dora.pk).update(is_active=False)
     assert b"is disabled" in Client().get(link).content
     assert PersonInvitation.objects.exists()
@@ -97,14 +97,14 @@ def test_their_delegations_end_and_their_role_comes_back(people):
     bob = people.identity("bob")
     services.delegate_capabilities(bob, GUEST, [LIST], timedelta(days=1))
     assert allowed(GUEST, LIST)
-    user_switch(people.bob, active=False)
+    set_user_active(people.bob, active=False)
     assert not allowed(GUEST, LIST)
     assert not allowed(bob.did, LIST)
-    assert roles_ensure() == 0
+    assert reconcile_roles() == 0
     # A role that is given meanwhile counts once the person is enabled.
-    role_assign(people.bob, "operator")
+    assign_role(people.bob, "operator")
     assert not allowed(bob.did, DRAIN)
-    user_switch(people.bob, active=True)
+    set_user_active(people.bob, active=True)
     assert allowed(bob.did, DRAIN)
     assert not allowed(GUEST, LIST)
     services.delegate_capabilities(bob, GUEST, [LIST], timedelta(days=1))
@@ -113,8 +113,8 @@ def test_their_delegations_end_and_their_role_comes_back(people):
 
 def test_what_was_revoked_by_hand_does_not_come_back(people):
     services.revoke_issued_token(people.bob.identity.holding.token)
-    user_switch(people.bob, active=False)
-    user_switch(people.bob, active=True)
+    set_user_active(people.bob, active=False)
+    set_user_active(people.bob, active=True)
     assert not allowed(people.identity("bob").did, LIST)
 
 
@@ -122,19 +122,19 @@ def test_anchors_end_with_whose_right_they_rest_on(people, bob):
     trust(bob)
     kept = trust(people.identity("alice"))
     assert len(trusted()) == 2
-    user_switch(people.bob, active=False)
+    set_user_active(people.bob, active=False)
     assert trusted() == {kept}
 
 
 def test_anchors_end_when_the_right_they_rest_on_does(people, bob):
     lists, _ = trust(bob), trust(bob, DRAIN)
-    role_set("trusts", [LIST, "/dms/cap/require"])
+    save_role("trusts", [LIST, "/dms/cap/require"])
     assert trusted() == {lists}
-    role_assign(people.bob, "admin")
-    role_assign(people.bob, "viewer")
+    assign_role(people.bob, "admin")
+    assign_role(people.bob, "viewer")
     assert trusted() == {lists}  # which a viewer may do, too
-    role_set("drains", [DRAIN])
-    role_assign(people.bob, "drains")
+    save_role("drains", [DRAIN])
+    assign_role(people.bob, "drains")
     assert trusted() == set()
 
 
@@ -143,7 +143,7 @@ def test_anchors_end_with_what_was_handed_on(people, bob):
     guest = services.ensure_peer_identity(GUEST)
     trust(guest)
     assert len(trusted()) == 1
-    user_switch(people.bob, active=False)
+    set_user_active(people.bob, active=False)
     assert trusted() == set()
 
 
@@ -163,31 +163,31 @@ def test_anchors_end_with_a_grant_that_runs_out(people):
 
 def test_a_login_from_before_does_not_come_back(people):
     client = Client()
-    client.post(login_link_create(people.bob))
+    client.post(create_login_link(people.bob))
     assert client.get("/").status_code == 200
-    user_switch(people.bob, active=False)
-    user_switch(people.bob, active=True)
+    set_user_active(people.bob, active=False)
+    set_user_active(people.bob, active=True)
     assert client.get("/").status_code == 302
 
 
 def test_a_role_given_meanwhile_counts_whatever_became_of_the_one_before(people):
     services.revoke_issued_token(people.bob.identity.holding.token)
-    user_switch(people.bob, active=False)
-    role_assign(people.bob, "operator")
-    user_switch(people.bob, active=True)
+    set_user_active(people.bob, active=False)
+    assign_role(people.bob, "operator")
+    set_user_active(people.bob, active=True)
     assert allowed(people.identity("bob").did, DRAIN)
 
 
 def test_a_person_whom_an_earlier_release_shut_out_loses_their_remaining_rights(people, dora):
     User.objects.filter(pk__in=[dora.pk, people.bob.pk]).update(is_active=False)
-    roles_ensure()
+    reconcile_roles()
     assert not allowed(dora.identity.did, "/")
     assert not allowed(people.identity("bob").did, LIST)
 
 
 def test_the_last_administrator_stays_an_administrator(people):
     with pytest.raises(Refusal, match="only administrator"):
-        user_switch(people.alice, active=False)
+        set_user_active(people.alice, active=False)
     assert allowed(people.identity("alice").did, "/")
 
 
@@ -203,7 +203,7 @@ def test_two_administrators_do_not_shut_each_other_out_at_once(people, dora):
     def shut_out():
         try:
             with connection.execute_wrapper(tell):
-                user_switch(people.alice, active=False)
+                set_user_active(people.alice, active=False)
         except Refusal as refusal:
             outcomes.append(refusal.code)
         finally:
@@ -212,7 +212,7 @@ def test_two_administrators_do_not_shut_each_other_out_at_once(people, dora):
 
     thread = threading.Thread(target=shut_out)
     with transaction.atomic():
-        user_switch(dora, active=False)
+        set_user_active(dora, active=False)
         thread.start()
         writes.wait()
     thread.join()
@@ -224,9 +224,9 @@ def test_two_administrators_do_not_shut_each_other_out_at_once(people, dora):
 def test_queued_work_does_not_start_once_its_owner_may_not_deploy(people, disabled):
     waiting = people.deploy("bob", queue_wanted=True, queued_at=timezone.now())
     if disabled:
-        user_switch(people.bob, active=False)
+        set_user_active(people.bob, active=False)
     else:
-        role_assign(people.bob, "viewer")
+        assign_role(people.bob, "viewer")
     assert deployment_advance(waiting.pk) == "Failed"
     waiting.refresh_from_db()
     assert (waiting.reason, waiting.queued_at) == ("bob lost the right to deploy while it waited", None)

@@ -12,11 +12,11 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.models import Deployment
 from deployments.selectors import allocations_visible_to, visible_to
-from dmsweb.accounts.invitation.services import invite
+from dmsweb.accounts.invitation.services import invite_person
 from dmsweb.accounts.models import User
-from dmsweb.accounts.roles import role_assign
-from dmsweb.accounts.services import user_create
-from dmsweb.sockets.live import allowed_groups
+from dmsweb.accounts.roles import assign_role
+from dmsweb.accounts.services import create_user
+from dmsweb.sockets.live import filter_allowed_groups
 from node.actors import invocation
 
 pytestmark = pytest.mark.slow
@@ -32,7 +32,7 @@ def ask(identity, path, **payload):
 @pytest.fixture
 def lab(people):
     """bob owns the organisation; charlie is in its team as a viewer, dora in none of its teams."""
-    user_create("dora")
+    create_user("dora")
     alice, bob = people.identity("alice"), people.identity("bob")
     ask(alice, "/dms/organisation/new", Name="lab")
     ask(alice, "/dms/organisation/member", Organisation="lab", User="bob", Level="owner")
@@ -74,7 +74,7 @@ def test_members_see_it_and_act_as_their_role_says(lab):
 
 def test_an_invitation_into_a_team_counts_while_its_maker_looks_after_it(lab):
     bob = lab.identity("bob")
-    links = [invite(by=bob, role="viewer", team="lab/vision")[1] for _ in range(2)]
+    links = [invite_person(by=bob, role="viewer", team="lab/vision")[1] for _ in range(2)]
     form = {"name": "eve", "password": "correct horse battery"}
     assert Client().post(links[0], form).status_code == 302
     assert TeamMembership.objects.filter(team__name="vision", identity__name="eve").exists()
@@ -103,7 +103,7 @@ def test_strangers_and_who_has_left_get_404(lab):
 def test_a_team_gives_nothing_that_the_own_role_does_not_hold(lab):
     deployment = shared(lab)
     ask(lab.identity("bob"), "/dms/team/member", Team="lab/vision", User="charlie", Role="deployer")
-    role_assign(lab.charlie, "viewer")
+    assign_role(lab.charlie, "viewer")
     with pytest.raises(Refusal) as caught:
         ask(lab.identity("charlie"), SHUTDOWN, ID=deployment.pk)
     assert caught.value.members["capability"] == SHUTDOWN
@@ -175,8 +175,8 @@ def test_lists_ask_no_more_for_a_team(lab):
 def test_live_groups_of_a_team_are_for_its_members(lab):
     team = TeamMembership.objects.filter(identity=lab.identity("charlie")).get().team_id
     group = f"team.{team}"
-    assert allowed_groups(lab.identity("charlie"), [group]) == [group]
-    assert allowed_groups(lab.identity("alice"), [group]) == []
+    assert filter_allowed_groups(lab.identity("charlie"), [group]) == [group]
+    assert filter_allowed_groups(lab.identity("alice"), [group]) == []
 
 
 def test_the_page_shows_and_changes_teams(lab):

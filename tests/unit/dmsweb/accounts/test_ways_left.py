@@ -22,9 +22,9 @@ from capabilities.services import (
     load_identity_signer,
 )
 from capabilities.token.rules.tokens import Token
-from dmsweb.accounts.roles import role_assign
-from dmsweb.accounts.services import user_switch
-from dmsweb.accounts.token.services import token_create, token_find
+from dmsweb.accounts.roles import assign_role
+from dmsweb.accounts.services import set_user_active
+from dmsweb.accounts.token.services import authenticate_api_token, create_api_token
 from node.actors import invocation
 from node.models import Peer, ShownToken
 from node.peers.exclusions import clear_blocked_cache
@@ -155,7 +155,7 @@ def test_a_block_on_the_page_of_a_site_names_the_ways_that_stay_open(people) -> 
 
 
 def test_a_lower_role_names_the_grants_that_go_beyond_it(here: House, command: Dms) -> None:
-    role_assign(here.person.user, "deployer")
+    assign_role(here.person.user, "deployer")
     granted(here, here.person.did, "/dms/node/deployment/list")  # a viewer may do that, too
     number = granted(here, here.person.did, "/dms/node/deployment/new")[1]
     (way,) = command("user", "role", here.person.user.username, "viewer")["ways"]
@@ -169,7 +169,7 @@ def test_the_grants_of_a_disabled_account_count_neither_at_the_door_nor_in_a_che
     sender = Sender(key=load_identity_signer(here.person))
     granted(here, sender.did)
     assert check(here, sender.did)["Allowed"] and lets_in(here, sender)
-    user_switch(here.person.user, active=False)
+    set_user_active(here.person.user, active=False)
     assert not lets_in(here, sender)
     assert "is disabled" in check(here, sender.did)["Why"]
 
@@ -180,12 +180,12 @@ def test_a_revoked_api_token_names_those_that_were_made_with_it(people) -> None:
             f"/api/v1{path}", body, "application/json", headers={"authorization": f"Bearer {text}"}
         )
 
-    first = token_create(people.bob, "first")
+    first = create_api_token(people.bob, "first")
     second = post(first, "/dms/token/new", Name="second").json()
     third = post(second["Token"], "/dms/token/new", Name="third").json()
-    other = token_create(people.bob, "other")
+    other = create_api_token(people.bob, "other")
     assert len(post(other, "/dms/token/revoke", Key=second["Key"]).json()["Ways"]) == 1
-    (way,) = post(other, "/dms/token/revoke", Key=token_find(first).token_key).json()["Ways"]
+    (way,) = post(other, "/dms/token/revoke", Key=authenticate_api_token(first).token_key).json()["Ways"]
     *_, path, asked = shlex.split(way["Command"])
     assert post(other, path, **json.loads(asked)).json() == {"Ways": []}
     assert post(third["Token"], "/dms/token/list").status_code == 401

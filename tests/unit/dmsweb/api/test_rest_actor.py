@@ -9,7 +9,7 @@ import time
 import pytest
 from django.test import Client
 
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.token.services import create_api_token
 from node.actors.rules.envelope import Envelope
 from tests.unit.node.doorway import NS, Sender, content, house
 
@@ -24,7 +24,7 @@ def here():
 
 @pytest.fixture
 def client(here):
-    return Client(headers={"authorization": f"Bearer {token_create(here.person.user, 'test')}"})
+    return Client(headers={"authorization": f"Bearer {create_api_token(here.person.user, 'test')}"})
 
 
 def post(client, verb, envelope):

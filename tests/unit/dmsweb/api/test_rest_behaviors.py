@@ -10,7 +10,7 @@ from django.test import Client
 from drf_spectacular.generators import SchemaGenerator
 
 from capabilities.config.numbers import NUMBERS
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.token.services import create_api_token
 from dmsweb.api.limits import BodyLimit
 from node.actors.registry import REGISTRY
 from tests.unit.node.doorway import house
@@ -37,7 +37,7 @@ def person(here):
 
 
 def bearer(user) -> Client:
-    return Client(headers={"authorization": f"Bearer {token_create(user, 'test')}"})
+    return Client(headers={"authorization": f"Bearer {create_api_token(user, 'test')}"})
 
 
 def post(client, path, body=None, **kwargs):

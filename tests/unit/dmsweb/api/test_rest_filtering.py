@@ -6,7 +6,7 @@ import pytest
 from rest_framework.test import APIClient
 
 from capabilities.services import ensure_user_identity
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.django_db
 @pytest.fixture
 def api() -> APIClient:
     world.make_node()
-    person = user_create("alice")
+    person = create_user("alice")
     ensure_user_identity(person)
     client = APIClient()
     client.force_authenticate(person)

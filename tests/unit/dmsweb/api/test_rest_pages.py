@@ -10,8 +10,8 @@ from django.test import Client
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from dmsweb.accounts.services import user_create
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.services import create_user
+from dmsweb.accounts.token.services import create_api_token
 from dmsweb.middleware import POLICY
 from tests.support.random_words import without_random_words
 from tests.unit.dmsweb.conftest import People
@@ -51,7 +51,7 @@ def test_the_menu_leads_to_the_root_and_to_the_reference(people: People) -> None
     "accept", [None, "*/*", "application/json", "application/problem+json", "text/csv", JAVA]
 )
 def test_programs_get_json_and_problem_documents(people: People, accept: str | None) -> None:
-    headers = {"authorization": f"Bearer {token_create(people.bob, 'test')}"}
+    headers = {"authorization": f"Bearer {create_api_token(people.bob, 'test')}"}
     program = Client(headers=headers | ({"accept": accept} if accept else {}))
     assert program.get("/api/v1/").json()["deployments"] == "http://testserver/api/v1/deployments/"
     assert program.get("/api/v1/deployments/none/")["Content-Type"] == "application/problem+json"
@@ -100,7 +100,7 @@ def test_a_page_has_the_forms_whose_capabilities_the_viewer_holds(people: People
         return [one.title for one in client.get(f"/api/v1/{address}", headers=BROWSER).context["offers"]]
 
     viewer, bob = Client(), people.client("bob")
-    viewer.force_login(user_create("vera", role="viewer"))
+    viewer.force_login(create_user("vera", role="viewer"))
     assert (forms(bob, "deployments/"), forms(viewer, "deployments/")) == (["Create"], [])
     assert forms(bob, f"deployments/{people.deploy().pk}/") == [
         "Stop",

@@ -17,8 +17,8 @@ from capabilities.services import ensure_user_identity
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.models import Allocation, Bid, BidRequest, Deployment, DeploymentEvent
 from deployments.services.timeline import record_timeline_event
-from dmsweb.accounts.services import user_create
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.services import create_user
+from dmsweb.accounts.token.services import create_api_token
 from node.models import NodeEvent, PortReservation, Reservation, UsageSample
 from tests.support.rows import deployment_row, instance_row
 from tests.unit.node.doorway import house
@@ -40,7 +40,7 @@ NOW = timezone.now()
 
 
 def bearer(user, **limits):
-    return Client(headers={"authorization": f"Bearer {token_create(user, 'test', **limits)}"})
+    return Client(headers={"authorization": f"Bearer {create_api_token(user, 'test', **limits)}"})
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def people(here):
     """alice owns deployments a0.., bob b0..; each row of every kind has an owner."""
     made = {}
     for name in ("alice", "bob"):
-        user = user_create(name)
+        user = create_user(name)
         made[name] = ensure_user_identity(user)
         fill(here, made[name], name[0], 3)
     return made
@@ -266,7 +266,7 @@ async def test_a_followed_log_ends_when_its_reader_leaves(monkeypatch):
     made = await sync_to_async(stack.__enter__)()
     try:
         await sync_to_async(fill)(made, made.root, "r", 1)
-        token = await sync_to_async(token_create)(made.root.user, "test")  # type: ignore[arg-type]
+        token = await sync_to_async(create_api_token)(made.root.user, "test")  # type: ignore[arg-type]
         headers = {"authorization": f"Bearer {token}"}
         path = f"/api/v1/allocations/r{0:063d}_n1.web/logs"
         answer = await AsyncClient().get(path, {"follow": "true"}, headers=headers)

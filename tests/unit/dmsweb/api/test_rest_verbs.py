@@ -12,8 +12,8 @@ from rest_framework.test import APIClient
 from capabilities.models import AuditEntry
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Secret
-from dmsweb.accounts.services import user_create
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.services import create_user
+from dmsweb.accounts.token.services import create_api_token
 from node.models import Volume
 from node.volume.services import record_volume_mount
 from tests.unit.deployments import world
@@ -27,7 +27,9 @@ class Api:
     """A program with a person's API token."""
 
     def __init__(self, user: Any, **limits: Any) -> None:
-        self.client = APIClient(headers={"authorization": f"Bearer {token_create(user, 'test', **limits)}"})
+        self.client = APIClient(
+            headers={"authorization": f"Bearer {create_api_token(user, 'test', **limits)}"}
+        )
 
     def __call__(self, method: str, path: str, **body: Any) -> Any:
         return getattr(self.client, method)(f"/api/v1/{path}", body or None, format="json")
@@ -93,7 +95,7 @@ def test_a_body_cannot_name_another_row_than_the_address(people: People) -> None
 
 
 def test_a_missing_capability_is_refused_and_recorded_before_the_row_is_looked_up(people: People) -> None:
-    viewer = Api(user_create("vera", role="viewer"))
+    viewer = Api(create_user("vera", role="viewer"))
     answer = viewer("delete", "volumes/99/")
     assert answer.json() == viewer("post", "dms/node/volume/delete", Name="x").json()
     assert AuditEntry.objects.filter(path="/dms/node/volume/delete", outcome="refused").count() == 2
@@ -200,7 +202,7 @@ def test_a_patch_without_members_invokes_nothing(people: People) -> None:
 
 
 def test_options_describes_what_the_caller_may_send_and_head_is_a_get(people: People) -> None:
-    bob, viewer = Api(people.bob), Api(user_create("vera", role="viewer"))
+    bob, viewer = Api(people.bob), Api(create_user("vera", role="viewer"))
     assert bob("options", "deployments/").json()["actions"]["POST"]["required"] == ["ensemble"]
     assert "actions" not in viewer("options", "deployments/").json()
     assert set(bob("options", "deployments/x/").json()["actions"]) == {"PUT", "PATCH", "DELETE"}

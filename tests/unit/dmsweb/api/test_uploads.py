@@ -12,8 +12,8 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import compute_chunk_digest, encode_chunk_frames
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from dmsweb.accounts.token.services import token_create
-from dmsweb.api.uploads import KIND, PATH, Uploads, chunks
+from dmsweb.accounts.token.services import create_api_token
+from dmsweb.api.uploads import CONTENT_TYPE, PATH, ChunkUploadMiddleware, read_upload_chunks
 from tests.unit.node.doorway import house
 
 PARTS = [b"", b"one", b"x" * BUNDLE_CHUNK_BYTES]
@@ -35,7 +35,7 @@ def cut(data: bytes, size: int) -> list[bytes]:
 
 
 async def taken(blocks: Iterable[bytes]) -> list[bytes]:
-    return [chunk async for chunk in chunks(body(blocks))]
+    return [chunk async for chunk in read_upload_chunks(body(blocks))]
 
 
 def test_chunks_survive_any_cut() -> None:
@@ -58,7 +58,8 @@ def test_a_broken_body_is_refused(data: bytes, why: str) -> None:
 async def answered(headers: dict[str, str], blocks: Iterable[bytes]) -> tuple[int, Any]:
     """Return the status and the document with which the endpoint answers."""
     given = [
-        (name.encode(), value.encode()) for name, value in {"content-type": KIND.decode(), **headers}.items()
+        (name.encode(), value.encode())
+        for name, value in {"content-type": CONTENT_TYPE.decode(), **headers}.items()
     ]
     scope = {"type": "http", "method": "POST", "path": PATH, "query_string": b"", "headers": given}
     sent: list[Any] = []
@@ -69,7 +70,7 @@ async def answered(headers: dict[str, str], blocks: Iterable[bytes]) -> tuple[in
     async def inner(*_: Any) -> None:
         raise AssertionError("this request is for the endpoint")
 
-    await Uploads(inner)(scope, body(blocks), send)
+    await ChunkUploadMiddleware(inner)(scope, body(blocks), send)
     return sent[0]["status"], json.loads(sent[1]["body"])
 
 
@@ -78,7 +79,7 @@ def test_only_who_may_deploy_may_upload() -> None:
     with house() as here:
         user, reads = here.root.user, ["/dms/node/deployment/logs"]
         allowed, other = (
-            {"authorization": f"Bearer {token_create(user, 'test', capabilities=some)}"}
+            {"authorization": f"Bearer {create_api_token(user, 'test', capabilities=some)}"}
             for some in ([], reads)
         )
         data = cut(encode_chunk_frames(PARTS), 65_536)

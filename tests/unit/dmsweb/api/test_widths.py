@@ -12,7 +12,7 @@ import pytest
 import uvicorn
 
 from capabilities.config.numbers import NUMBERS
-from dmsweb.api.bandwidth import MEASUREMENTS, PATH, Widths
+from dmsweb.api.bandwidth import MEASUREMENTS, PATH, BandwidthProbeMiddleware
 from dmsweb.api.limits import BodyLimit
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
@@ -27,13 +27,13 @@ async def elsewhere(scope, receive, send):
 
 
 @pytest.fixture
-def site() -> Iterator[tuple[str, Widths]]:
-    with served(Widths(elsewhere)) as both:
+def site() -> Iterator[tuple[str, BandwidthProbeMiddleware]]:
+    with served(BandwidthProbeMiddleware(elsewhere)) as both:
         yield both
 
 
 @contextmanager
-def served(widths: Widths) -> Iterator[tuple[str, Widths]]:
+def served(widths: BandwidthProbeMiddleware) -> Iterator[tuple[str, BandwidthProbeMiddleware]]:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         server = uvicorn.Server(uvicorn.Config(BodyLimit(widths), log_level="error", lifespan="off"))
         thread = threading.Thread(target=server.run, kwargs={"sockets": [listener]}, daemon=True)
@@ -47,7 +47,7 @@ def served(widths: Widths) -> Iterator[tuple[str, Widths]]:
             thread.join(10)
 
 
-def test_bytes_are_counted_and_everything_else_passes_on(site: tuple[str, Widths]) -> None:
+def test_bytes_are_counted_and_everything_else_passes_on(site: tuple[str, BandwidthProbeMiddleware]) -> None:
     address, _ = site
     assert httpx.post(f"{address}{PATH}", content=b"x" * 70_000).json() == {"bytes": 70_000}
     assert httpx.get(f"{address}{PATH}").text == "elsewhere"
@@ -55,13 +55,13 @@ def test_bytes_are_counted_and_everything_else_passes_on(site: tuple[str, Widths
     assert httpx.post(f"{address}{PATH}", content=b"x" * (NUMBERS.request_max_bytes + 1)).status_code == 413
 
 
-def test_a_way_within_the_machine_is_wide(site: tuple[str, Widths]) -> None:
+def test_a_way_within_the_machine_is_wide(site: tuple[str, BandwidthProbeMiddleware]) -> None:
     # It is as narrow as the machine is busy: what is measured tells of both.
     wait_for(lambda: HttpsTransport().measure_bandwidth_kbps(site[0], 30.0) > 10_000, what="a wide way")
 
 
 def test_a_busy_site_and_one_that_counts_nothing_say_so(
-    site: tuple[str, Widths], monkeypatch: pytest.MonkeyPatch
+    site: tuple[str, BandwidthProbeMiddleware], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     address = site[0]
     monkeypatch.setitem(NUMBERS.__dict__, "widths_at_once", 2)
@@ -76,7 +76,7 @@ def test_a_busy_site_and_one_that_counts_nothing_say_so(
 
 
 def test_a_measurement_that_stops_halfway_gives_its_place_back() -> None:
-    with served(Widths(elsewhere, within_s=0.1)) as (address, _):
+    with served(BandwidthProbeMiddleware(elsewhere, within_s=0.1)) as (address, _):
         port = int(address.rpartition(":")[2])
         with socket.create_connection(("127.0.0.1", port), 10) as half:
             half.sendall(f"POST {PATH} HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nhalf".encode())

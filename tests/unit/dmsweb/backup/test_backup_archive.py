@@ -31,7 +31,9 @@ def packed(tmp_path: Path) -> bytes:
 
 def pack(files: dict[str, Path], **changes: Any) -> bytes:
     out = io.BytesIO()
-    archive.write(out, {"format": archive.FORMAT, "files": archive.entries(files)} | changes, files)
+    archive.write_backup_archive(
+        out, {"format": archive.FORMAT, "files": archive.compute_file_checksums(files)} | changes, files
+    )
     return out.getvalue()
 
 
@@ -58,21 +60,21 @@ def entry(content: bytes) -> dict[str, Any]:
 
 def refused(content: bytes, into: Path) -> Refusal:
     with pytest.raises(Refusal) as caught:
-        archive.read(io.BytesIO(content), into)
+        archive.read_backup_archive(io.BytesIO(content), into)
     return caught.value
 
 
 def test_what_went_in_comes_out(packed: bytes, tmp_path: Path) -> None:
     into = tmp_path / "out"
     into.mkdir()
-    manifest = archive.read(io.BytesIO(packed), into)
+    manifest = archive.read_backup_archive(io.BytesIO(packed), into)
     assert set(manifest["files"]) == {"secrets/django", "db/dms.sqlite3", "ledger_aliases.json"}
     assert (into / "secrets" / "django").read_bytes() == b"secret"
     assert (into / "secrets" / "django").stat().st_mode & 0o777 == 0o600
     assert (into / "secrets").stat().st_mode & 0o077 == 0
     assert (into / "db" / "dms.sqlite3").read_bytes() == bytes(range(256)) * 9_000
     assert (into / "ledger_aliases.json").read_bytes() == b"{}"
-    assert archive.read(io.BytesIO(packed)) == manifest
+    assert archive.read_backup_archive(io.BytesIO(packed)) == manifest
 
 
 def test_every_cut_is_noticed(packed: bytes, tmp_path: Path) -> None:

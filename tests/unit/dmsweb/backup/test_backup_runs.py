@@ -8,7 +8,7 @@ import pytest
 from django.utils import timezone
 
 from dmsweb.backup import tasks
-from dmsweb.launch.doctor.backups import standing
+from dmsweb.launch.doctor.backups import check_backup_status
 from node.actors.invocation import invoke
 from node.backup.models import BackupRepository, BackupRun, Snapshot
 from node.backup.rules.snapshots import ListedSnapshot
@@ -81,7 +81,7 @@ def test_a_backup_that_hangs_is_overdue_in_a_notice_and_for_the_doctor(row, peop
     answer = invoke(
         identity=people.identity("alice"), path="/dms/backup/status", payload={}, source="web"
     ).wire()
-    assert answer["Trouble"] == "the backup is overdue" and not standing(answer).ok
+    assert answer["Trouble"] == "the backup is overdue" and not check_backup_status(answer).ok
 
 
 def test_a_run_that_kills_its_worker_is_given_up_but_restarts_do_not_count(row):

@@ -9,7 +9,7 @@ import pytest
 
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment import lists, plan, show
-from dmsweb.cli.deployment.show import bid_row, sentence
+from dmsweb.cli.deployment.show import format_bid_fields, format_reason_sentence
 from tests.unit.dmsweb.elsewhere import Spread
 
 pytestmark = pytest.mark.slow
@@ -87,7 +87,7 @@ def test_a_plan_says_site_cost_and_why(people: Any, monkeypatch: pytest.MonkeyPa
             ("needed", "free", "allocated", "committed", "used_by_others", "onboarded"), amount
         )
     }
-    monkeypatch.setattr(plan, "text_of", lambda *_, **__: ("", []))
+    monkeypatch.setattr(plan, "load_ensemble_text", lambda *_, **__: ("", []))
     monkeypatch.setattr(Session, "call", lambda session, path, payload: answer)
     plan.plan.main(["-f", "x"], standalone_mode=False)
     line = next(line for line in capsys.readouterr().out.splitlines() if line.startswith("back"))
@@ -96,7 +96,10 @@ def test_a_plan_says_site_cost_and_why(people: Any, monkeypatch: pytest.MonkeyPa
 
 
 def test_reasons_say_their_numbers_once() -> None:
-    assert sentence({"message": "2 wanted, 1 free", "needed": "2", "available": "1"}) == "2 wanted, 1 free"
+    assert (
+        format_reason_sentence({"message": "2 wanted, 1 free", "needed": "2", "available": "1"})
+        == "2 wanted, 1 free"
+    )
     row: dict[str, Any] = {
         "why": {},
         "reasons": [{"check": "cpu"}],
@@ -104,4 +107,4 @@ def test_reasons_say_their_numbers_once() -> None:
         "terms": {},
         "site_name": "",
     }
-    assert (bid_row(row)["why"], bid_row(row)["cost"]) == ("cpu", "")
+    assert (format_bid_fields(row)["why"], format_bid_fields(row)["cost"]) == ("cpu", "")

@@ -12,7 +12,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.client import Client
 from dmsweb.home import Home
-from dmsweb.setup.certificate import certificate_ensure
+from dmsweb.setup.certificate import ensure_certificate
 
 
 class Echo(BaseHTTPRequestHandler):
@@ -87,7 +87,7 @@ def home(tmp_path):
 def certified(folder):
     home = Home(folder)
     home.path("tls").mkdir(parents=True)
-    certificate_ensure(home)
+    ensure_certificate(home)
     return home
 
 

@@ -12,9 +12,9 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.array.reading import LIST
-from dmsweb.cli.common.command_line import split_of
-from dmsweb.cli.common.listing import fitted
+from dmsweb.cli.array.queries import LIST
+from dmsweb.cli.common.command_line import get_split_arguments
+from dmsweb.cli.common.listing import fit_rows_to_width
 from dmsweb.cli.common.output import EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment import terminal
@@ -55,7 +55,7 @@ SOME = st.lists(st.sampled_from(OPTIONS), max_size=4)
 def test_options_around_the_image_are_ours_and_the_command_stays_whole(before, after, mark, rest) -> None:
     typed = [*(w for one in before for w in one[0]), "image", *(w for one in after for w in one[0])]
     ctx = run_verb.make_context("run", [*typed, *(["--"] if mark else []), "program", *rest])
-    assert (ctx.params["words"], split_of(ctx).command) == (("image",), ["program", *rest])
+    assert (ctx.params["words"], get_split_arguments(ctx).command) == (("image",), ["program", *rest])
     wanted = {"tty": False, "deadline": None, "remove": False} | {one[1]: one[2] for one in before + after}
     assert {name: ctx.params[name] for name in wanted} == wanted
 
@@ -70,13 +70,13 @@ def test_any_line_ends_with_its_command(words: list[str]) -> None:
 @pytest.mark.parametrize("options", [["--executor", "process"], ["--executor=process"], ["--service", "web"]])
 def test_without_an_image_the_first_word_begins_the_command(options: list[str]) -> None:
     ctx = run_verb.make_context("run", [*options, "rm", "-d", "x"])
-    assert (split_of(ctx).command, ctx.params["detach"]) == (["rm", "-d", "x"], False)
+    assert (get_split_arguments(ctx).command, ctx.params["detach"]) == (["rm", "-d", "x"], False)
 
 
 @seed(36)
 @given(st.lists(st.lists(st.text("ab ", max_size=90), min_size=8, max_size=8), min_size=1, max_size=4))
 def test_any_list_fits_its_width(rows: list[list[str]]) -> None:
-    cut = fitted([["head"] * 8, *rows], 100)
+    cut = fit_rows_to_width([["head"] * 8, *rows], 100)
     assert sum(max(map(len, column)) + 2 for column in zip(*cut, strict=True)) - 2 <= 100
 
 
@@ -103,7 +103,7 @@ def asked(people: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> list[d
     monkeypatch.setenv("DMS_HOME", str(tmp_path))
     monkeypatch.setattr(Session, "get", get)
     monkeypatch.setattr(Session, "call", call)
-    monkeypatch.setattr(terminal, "carry", lambda *_: 0)
+    monkeypatch.setattr(terminal, "run_exec_session", lambda *_: 0)
     return requests
 
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.cli.common.output import Output, reason_line
-from dmsweb.cli.help.table import VERBS
+from dmsweb.cli.common.output import Output, format_reason_line
+from dmsweb.cli.help.table import COMMANDS
 from dmsweb.cli.main import run
 
 pytestmark = pytest.mark.slow
@@ -79,7 +79,7 @@ def test_a_fault_of_the_program_is_one_document_with_its_trace_on_stderr(capsys,
     def broken(*_):
         raise RuntimeError("lost")
 
-    monkeypatch.setattr("dmsweb.cli.deployment.validate.check", broken)
+    monkeypatch.setattr("dmsweb.cli.deployment.validate.parse_ensemble_file", broken)
     assert run(["validate", HELLO, "--json"]) == 1
     captured = capsys.readouterr()
     document = json.loads(captured.out)
@@ -95,7 +95,7 @@ def test_no_verb_at_all_shows_the_verbs(capsys):
     assert "dms help --all" in err
 
 
-@pytest.mark.parametrize("name", sorted(set(VERBS) - {"test", "bench", "demo", "up"}))
+@pytest.mark.parametrize("name", sorted(set(COMMANDS) - {"test", "bench", "demo", "up"}))
 def test_every_verb_answers_with_one_document_when_its_home_has_no_site(name, capsys, tmp_path):
     arguments = {
         "onboard": ["--cpu", "1", "--ram", "4", "--disk", "1"],
@@ -134,7 +134,7 @@ def test_letters_that_the_locale_lacks_end_no_command(tmp_path):
 def test_nothing_is_said_twice(monkeypatch):
     stream = io.StringIO()
     monkeypatch.setattr("sys.stderr", stream)
-    Output().problem(
+    Output().print_problem(
         {
             "detail": "the ensemble is invalid: line 1: the document is empty",
             "hint": "write something",
@@ -158,7 +158,7 @@ def test_nothing_is_said_twice(monkeypatch):
     ],
 )
 def test_a_reason_is_one_line(reason, line):
-    assert reason_line(reason) == line
+    assert format_reason_line(reason) == line
 
 
 def test_a_file_or_standard_input_that_is_no_ensemble(capsys, tmp_path):
@@ -218,8 +218,8 @@ def test_a_demo_takes_a_free_port_when_nobody_chose_one(monkeypatch, tmp_path):
     monkeypatch.delenv("DMS_PORT", raising=False)
     with socket.create_server(("127.0.0.1", 0)) as other:
         monkeypatch.setattr(demo, "DEFAULT_PORT", other.getsockname()[1])
-        assert demo._port_taken(session)
+        assert demo._is_default_port_taken(session)
         monkeypatch.setenv("DMS_PORT", "1")
-        assert not demo._port_taken(session)
+        assert not demo._is_default_port_taken(session)
     monkeypatch.delenv("DMS_PORT")
-    assert not demo._port_taken(session)
+    assert not demo._is_default_port_taken(session)

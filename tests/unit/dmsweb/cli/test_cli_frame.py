@@ -12,12 +12,12 @@ from pathlib import Path
 import click
 import pytest
 
-from dmsweb.cli.common.output import clean
-from dmsweb.cli.familiar.hints import WORDS_OF_OTHER_TOOLS
+from dmsweb.cli.common.output import replace_control_characters
+from dmsweb.cli.familiar.hints import COMMAND_SYNONYMS
 from dmsweb.cli.help.groups import LazyGroup
-from dmsweb.cli.help.table import VERBS
+from dmsweb.cli.help.table import COMMANDS
 from dmsweb.cli.main import run
-from dmsweb.cli.rights.actor import _members, request_of
+from dmsweb.cli.rights.actor import _iter_field_rows, parse_behavior_request
 from node.machine.behaviors import OnboardRequest
 
 pytestmark = pytest.mark.slow
@@ -160,10 +160,10 @@ def test_wrong_usage_under_json_is_one_problem_document(capsys):
     assert "did you mean validate?" in document["detail"]
 
 
-@pytest.mark.parametrize("word", sorted(WORDS_OF_OTHER_TOOLS))
+@pytest.mark.parametrize("word", sorted(COMMAND_SYNONYMS))
 def test_words_of_other_tools_lead_to_verbs(word: str) -> None:
-    verb, *rest = WORDS_OF_OTHER_TOOLS[word].split()
-    assert word not in VERBS
+    verb, *rest = COMMAND_SYNONYMS[word].split()
+    assert word not in COMMANDS
     command = LazyGroup().get_command(click.Context(LazyGroup()), verb)
     assert command is not None
     assert not rest or verb == "get" or rest[0] in command.commands
@@ -255,7 +255,7 @@ def test_actor_cmd_describes_the_request(site, capsys):
 
 def test_the_help_of_a_behavior_shows_the_members_of_its_members():
     schema = OnboardRequest.model_json_schema(by_alias=True)
-    rows = {row[0].strip(): row for row in _members(schema, schema, "--")}
+    rows = {row[0].strip(): row for row in _iter_field_rows(schema, schema, "--")}
     assert rows["--Config"][1] == "object"
     assert rows["Config.onboarded_resources.cpu.cores"][3].startswith("Number of cores")
 
@@ -273,7 +273,7 @@ def test_the_help_of_a_behavior_shows_the_members_of_its_members():
     ],
 )
 def test_request_from_options(arguments, payload):
-    assert request_of(SCHEMA, arguments) == payload
+    assert parse_behavior_request(SCHEMA, arguments) == payload
 
 
 @pytest.mark.parametrize("arguments", [["--bogus", "1"], ["--limit", "x"], ["--limit"], ["a", "b"], ["[1]"]])
@@ -345,15 +345,15 @@ def test_keys_are_made_listed_imported_and_deleted_without_a_site(tmp_path, caps
 
 
 def test_control_characters_of_strangers_do_not_reach_the_terminal():
-    assert clean("a\x1b[31mb\u009bc\td\n") == "a\ufffd[31mb\ufffdc\td\n"
+    assert replace_control_characters("a\x1b[31mb\u009bc\td\n") == "a\ufffd[31mb\ufffdc\td\n"
 
 
 def test_a_lost_ctrl_c_ends_the_log_at_its_next_chunk(capsys):
     from dmsweb.cli.common.session import Session
 
     session = Session()
-    session.chunk("one", b"")
+    session.print_log_chunk("one", b"")
     session.interrupted = True
     with pytest.raises(KeyboardInterrupt):
-        session.chunk("one", b"more")
+        session.print_log_chunk("one", b"more")
     assert "more" not in capsys.readouterr().out

@@ -7,9 +7,16 @@ import shlex
 import click
 import pytest
 
-from dmsweb.cli.cost.contract import _asked
-from dmsweb.cli.help.table import ALIASES, NOUNS, SIDEBAR, TAUGHT, VERBS
-from dmsweb.cli.help.text import chapters, contexts_below, entries, examples_of, options_of
+from dmsweb.cli.cost.contract import _build_proposal
+from dmsweb.cli.help.table import ALIASES, FEATURED_COMMANDS, NOUNS, SIDEBAR
+from dmsweb.cli.help.table import COMMANDS as VERBS
+from dmsweb.cli.help.text import (
+    group_command_options,
+    group_commands_by_chapter,
+    iter_subcommand_contexts,
+    list_command_examples,
+    load_help_entries,
+)
 from dmsweb.cli.main import cli, run
 from dmsweb.pages.navigation import SECTIONS
 
@@ -19,7 +26,7 @@ ROOT = click.Context(cli, info_name="dms")
 
 
 def all_below(ctx):
-    for one in contexts_below(ctx):
+    for one in iter_subcommand_contexts(ctx):
         yield one
         yield from all_below(one)
 
@@ -37,11 +44,11 @@ def test_the_first_screen_has_at_most_thirty_lines_of_eighty_columns(capsys):
 def test_each_word_of_the_sidebar_is_a_command():
     words = {page.title.lower() for pages in SECTIONS.values() for page in pages} - {"home", "settings"}
     assert words <= {*NOUNS, *VERBS}
-    assert {*SIDEBAR.split(), *TAUGHT["Get machines"]} >= set(NOUNS)
+    assert {*SIDEBAR.split(), *FEATURED_COMMANDS["Get machines"]} >= set(NOUNS)
 
 
 def test_each_verb_is_listed_under_a_noun_or_as_another_name(capsys):
-    listed = {ctx.info_name for contexts in chapters(ROOT).values() for ctx in contexts}
+    listed = {ctx.info_name for contexts in group_commands_by_chapter(ROOT).values() for ctx in contexts}
     assert set(VERBS) - listed - set(ALIASES) == set()
     assert run(["help", "--all"]) == 0
     assert "deployments rollback" in capsys.readouterr().out
@@ -78,7 +85,7 @@ def test_every_example_parses(tmp_path, monkeypatch):
     ):
         (tmp_path / name).write_text("{}")
     wrong = []
-    for line in sorted({line for ctx in COMMANDS.values() for line in examples_of(ctx)}):
+    for line in sorted({line for ctx in COMMANDS.values() for line in list_command_examples(ctx)}):
         try:
             parse(shlex.split(line)[1:])
         except click.UsageError as fault:
@@ -87,20 +94,22 @@ def test_every_example_parses(tmp_path, monkeypatch):
 
 
 def test_no_entry_has_more_examples_than_the_help_shows():
-    assert [key for key, lines in entries().examples.items() if len(lines) > 2] == []
+    assert [key for key, lines in load_help_entries().examples.items() if len(lines) > 2] == []
 
 
 def test_the_example_of_a_contract_has_all_terms_that_one_needs():
     command = COMMANDS["dms contract new"].command
-    given = command.make_context("new", shlex.split(entries().examples["contract new"][0])).params
-    assert _asked(given).to_request()
+    given = command.make_context("new", shlex.split(load_help_entries().examples["contract new"][0])).params
+    assert _build_proposal(given).to_request()
 
 
 def test_a_long_list_of_options_has_groups_and_no_rest():
     for path, ctx in COMMANDS.items():
-        groups = options_of(ctx)
+        groups = group_command_options(ctx)
         assert len(groups.get("Options", ())) <= (0 if len(groups) > 1 else 12), path
-    assert all(f"dms {key}" in COMMANDS for key in (*entries().groups, *entries().examples))
+    assert all(
+        f"dms {key}" in COMMANDS for key in (*load_help_entries().groups, *load_help_entries().examples)
+    )
 
 
 @pytest.mark.parametrize("noun", sorted(set(NOUNS) - {"site", "people", "activity"}))

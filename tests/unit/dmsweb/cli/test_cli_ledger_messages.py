@@ -17,9 +17,9 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.services import add_root_anchor
 from capabilities.token.rules.tokens import Token, issue_token
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.common.signing import signed_envelope
-from dmsweb.cli.rights.key import key_path
-from dmsweb.cli.rights.key_ledger import ledger_of
+from dmsweb.cli.common.signing import build_signed_envelope
+from dmsweb.cli.rights.key import get_key_path
+from dmsweb.cli.rights.key_ledger import load_hardware_wallet_key
 from node.actors.invocation import receive
 from node.actors.rules.envelope import Envelope
 from tests.support import ledger_cli
@@ -54,14 +54,14 @@ def session(here: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ses
 
 
 def asked(session: Session, *held: Token, path: str = "/test/who", name: str = "ledger:1") -> Envelope:
-    made = signed_envelope(
+    made = build_signed_envelope(
         session, path, {}, name=name, dest="", topic="", reply=True, expiry_s=None, held=held
     )
     return Envelope.from_document(made)
 
 
 def test_a_root_on_a_wallet(here: House, session: Session) -> None:
-    did = encode_did_key(ledger_of(session, "ledger:1").public)
+    did = encode_did_key(load_hardware_wallet_key(session, "ledger:1").public)
     add_root_anchor(did)
     envelope = asked(session)
     assert envelope.sender.did == did
@@ -72,7 +72,7 @@ def test_a_root_on_a_wallet(here: House, session: Session) -> None:
 
 
 def test_what_was_given_to_a_wallet_goes_along(here: House, session: Session) -> None:
-    did = encode_did_key(ledger_of(session, "ledger:1").public)
+    did = encode_did_key(load_hardware_wallet_key(session, "ledger:1").public)
     refused = content(receive(asked(session).to_json()))
     assert refused["status"] == 403
     until = time.time_ns() + DAY_NS
@@ -86,8 +86,8 @@ def test_what_was_given_to_a_wallet_goes_along(here: House, session: Session) ->
 def test_a_key_of_the_keystore_speaks_for_itself(here: House, session: Session) -> None:
     key = PrivateKey.generate()
     add_root_anchor(encode_did_key(key.public))
-    path = key_path(session, "carol")
-    keystore.write_keystore(path, keystore.seal_key("carol", key, session.home.passphrase()))
+    path = get_key_path(session, "carol")
+    keystore.write_keystore(path, keystore.seal_key("carol", key, session.home.get_passphrase()))
     try:
         envelope = asked(session, name="carol")
     finally:
@@ -98,7 +98,7 @@ def test_a_key_of_the_keystore_speaks_for_itself(here: House, session: Session) 
 
 
 def test_what_the_wallet_signed_serves_nobody_else(here: House, session: Session) -> None:
-    add_root_anchor(encode_did_key(ledger_of(session, "ledger:1").public))
+    add_root_anchor(encode_did_key(load_hardware_wallet_key(session, "ledger:1").public))
     good, thief = asked(session), PrivateKey.generate()
     stolen = replace(good, sender=replace(good.sender, public_key=thief.public), nonce=good.nonce + 1)
     assert content(receive(stolen.sign(thief).to_json()))["status"] == 403

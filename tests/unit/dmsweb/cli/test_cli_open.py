@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.port.open import port_meant
+from dmsweb.cli.port.open import resolve_allocation_and_port
 
 
 def site_with(**exposed):
@@ -16,7 +16,9 @@ def site_with(**exposed):
 
 
 def test_the_port_of_a_database_is_no_choice_beside_a_web_server():
-    assert port_meant(site_with(db=[5432], web=[22, 8080], mailer=[]), "shop", (), guess=True) == (
+    assert resolve_allocation_and_port(
+        site_with(db=[5432], web=[22, 8080], mailer=[]), "shop", (), guess=True
+    ) == (
         "web",
         8080,
     )
@@ -24,15 +26,15 @@ def test_the_port_of_a_database_is_no_choice_beside_a_web_server():
 
 def test_a_command_that_lets_others_in_guesses_no_service():
     with pytest.raises(Refusal, match="several services"):
-        port_meant(site_with(web=[], adminer=[8080]), "shop", ())
-    assert port_meant(site_with(web=[22, 8080]), "shop", ()) == ("web", 8080)
+        resolve_allocation_and_port(site_with(web=[], adminer=[8080]), "shop", ())
+    assert resolve_allocation_and_port(site_with(web=[22, 8080]), "shop", ()) == ("web", 8080)
 
 
 def test_an_allocation_that_is_named_keeps_its_only_port():
-    assert port_meant(site_with(db=[5432], web=[8080]), "shop", ("db",)) == ("db", 5432)
+    assert resolve_allocation_and_port(site_with(db=[5432], web=[8080]), "shop", ("db",)) == ("db", 5432)
 
 
 def test_two_web_servers_need_a_choice():
     with pytest.raises(Refusal) as refused:
-        port_meant(site_with(db=[5432], web=[8080], admin=[80]), "shop", ())
+        resolve_allocation_and_port(site_with(db=[5432], web=[8080], admin=[80]), "shop", ())
     assert refused.value.hint.endswith("web 8080, admin 80")

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import patience
+from dmsweb.cli.common import retry
 
 
 @pytest.mark.parametrize(("advances", "expected"), [(0, 2), (3, 4)])
@@ -15,13 +15,13 @@ def test_the_patience_begins_at_a_break(
     monkeypatch: pytest.MonkeyPatch, advances: int, expected: int
 ) -> None:
     tries: list[None] = []
-    clock = SimpleNamespace(monotonic=lambda: len(tries) * 2 * patience.PATIENCE_S, sleep=lambda _: None)
-    monkeypatch.setattr(patience, "time", clock)
+    clock = SimpleNamespace(monotonic=lambda: len(tries) * 2 * retry.RETRY_TIMEOUT_S, sleep=lambda _: None)
+    monkeypatch.setattr(retry, "time", clock)
 
     def work() -> None:
         tries.append(None)
         raise Refusal("connection_lost", "it broke")
 
     with pytest.raises(Refusal):
-        patience.patiently(work, lambda: min(len(tries), advances))
+        retry.retry_while_unreachable(work, lambda: min(len(tries), advances))
     assert len(tries) == expected

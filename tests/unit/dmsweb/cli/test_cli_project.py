@@ -13,8 +13,8 @@ from capabilities.rules.refusal import not_found
 from deployments.rules.names import derive_deployment_name
 from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.project import meant, meant_with_services
-from dmsweb.cli.deployment.source import Source, text_of
+from dmsweb.cli.deployment.project import resolve_deployment_and_services, resolve_deployment_name
+from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
 from dmsweb.cli.main import run
 
 SERVICES = "services:\n  web: {image: shop}\n  tool: {image: shop, profiles: [tools]}\n"
@@ -48,14 +48,16 @@ def test_the_folder_means_the_name_that_deploy_gives(
     for file, text in files.items():
         (folder / file).write_text(text)
     monkeypatch.chdir(folder / inside)
-    deployed = parse_ensemble(text_of(Session(), Source(()), strict=False)[0]).require_ensemble()
-    assert meant(Session(), "") == derive_deployment_name(deployed) == name
+    deployed = parse_ensemble(
+        load_ensemble_text(Session(), SourceOptions(()), strict=False)[0]
+    ).require_ensemble()
+    assert resolve_deployment_name(Session(), "") == derive_deployment_name(deployed) == name
 
 
 def test_a_folder_without_a_project_asks_for_a_name(folder: Path) -> None:
     (folder / "compose.yaml").unlink()
     with pytest.raises(click.UsageError, match="name the deployment"):
-        meant(Session(), "")
+        resolve_deployment_name(Session(), "")
 
 
 def test_a_word_is_a_service_only_if_no_deployment_has_that_name() -> None:
@@ -65,10 +67,10 @@ def test_a_word_is_a_service_only_if_no_deployment_has_that_name() -> None:
                 raise not_found("deployment", key)
             return {}
 
-    assert meant_with_services(WithTool(), ["web", "tool"]) == ("myshop", ("web", "tool"))
-    assert meant_with_services(WithTool(), ["web-2~3"]) == ("myshop", ("web-2~3",))
-    assert meant_with_services(WithTool(), ["tool", "web"]) == ("tool", ("web",))
-    assert meant_with_services(WithTool(), ["other"]) == ("other", ())
+    assert resolve_deployment_and_services(WithTool(), ["web", "tool"]) == ("myshop", ("web", "tool"))
+    assert resolve_deployment_and_services(WithTool(), ["web-2~3"]) == ("myshop", ("web-2~3",))
+    assert resolve_deployment_and_services(WithTool(), ["tool", "web"]) == ("tool", ("web",))
+    assert resolve_deployment_and_services(WithTool(), ["other"]) == ("other", ())
 
 
 def test_validate_takes_the_compose_file_of_the_folder(capsys: pytest.CaptureFixture[str]) -> None:

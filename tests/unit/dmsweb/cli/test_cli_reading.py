@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.text import decode_text_file
 from deployments.rules.names import validate_deployment_name
-from dmsweb.cli.common.reading import read_text
+from dmsweb.cli.common.text_files import read_text
 
 LINES = st.lists(st.text(st.characters(codec="utf-8", exclude_characters="\r\n\0\ufeff")), min_size=1)
 

@@ -15,9 +15,9 @@ from deployments.access.logs.frames import NOTICE
 from deployments.access.logs.text import LogPiece, build_broken_notice
 from deployments.spec.formats.results import describe_retained_path
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.deployment.waiting import tell_results
-from dmsweb.cli.files.results import Results, Wanted
-from dmsweb.cli.run.watch import Watch
+from dmsweb.cli.deployment.waiting import print_result_hints
+from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
+from dmsweb.cli.run.watch import RunWatcher
 from tests.support.archives import TIME, archive_of
 
 
@@ -30,7 +30,7 @@ class Played:
         self.client = self
         self.data = archive_of(*entries).read()
 
-    def carry(self, path: str, *, params: dict[str, str]) -> io.BytesIO:
+    def open_transfer(self, path: str, *, params: dict[str, str]) -> io.BytesIO:
         if params["file"] == "none":
             raise Refusal("no_results", "it was not there", status=409)
         return io.BytesIO(self.data)
@@ -39,14 +39,14 @@ class Played:
         return []
 
 
-def awaited(wanted: str, *entries: str) -> Results:
+def awaited(wanted: str, *entries: str) -> ResultsDownloader:
     session: Any = Played(*entries)
-    return Results(session, [Wanted.parse(wanted)])
+    return ResultsDownloader(session, [ResultMapping.parse(wanted)])
 
 
-def brought(results: Results) -> tuple[bool, bool]:
+def brought(results: ResultsDownloader) -> tuple[bool, bool]:
     """Return whether all has come, and whether the site's copy may go."""
-    return results.bring("0123abcd", "x"), results.settled()
+    return results.download("0123abcd", "x"), results.confirm_saved()
 
 
 @pytest.fixture(autouse=True)
@@ -118,7 +118,7 @@ def test_a_file_gets_its_new_name_and_what_is_missing_is_said(capfd: pytest.Capt
     assert Path("new/m").stat().st_mtime == TIME
     assert brought(awaited("none")) == (False, True)
     assert "none did not come back: it was not there" in capfd.readouterr().err
-    assert [Wanted.parse(text).here for text in ("/srv/out/", "a/out")] == [Path("out"), Path("a/out")]
+    assert [ResultMapping.parse(text).here for text in ("/srv/out/", "a/out")] == [Path("out"), Path("a/out")]
 
 
 @pytest.mark.parametrize(("said", "whole"), [("there is no /b", True), ("1 file of /a is missing", False)])
@@ -127,7 +127,7 @@ def test_waiting_for_a_deployment_tells_lost_results_from_unwritten_ones(
 ) -> None:
     event = {"allocation_id": "x.job", "data": {"places": ["/a; reboot"], "left_out": [said]}}
     session: Any = SimpleNamespace(output=Output(), pages=lambda *_, **params: [event])
-    assert tell_results(session, {"id": "0123abcd", "status": "Completed"}) is whole
+    assert print_result_hints(session, {"id": "0123abcd", "status": "Completed"}) is whole
     assert f"cp '0123abcd/job:/a; reboot' .\nresults of job: {said}\n" in capfd.readouterr().err
 
 
@@ -147,7 +147,7 @@ def test_rm_deletes_a_run_only_if_its_output_and_results_have_come_back(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     site = SimpleNamespace(log=lambda path, **params: [(NOTICE, text) for _, _, text in notices])
-    monkeypatch.setattr("dmsweb.cli.run.follower.Client.to", lambda *_: site)
+    monkeypatch.setattr("dmsweb.cli.run.follower.Client.connect", lambda *_: site)
     lists = {
         "/allocations/": [{"id": "a", "exit_code": 0}],
         "/events/": [{"data": {"places": ["/work/out"], "left_out": left_out}}],
@@ -161,6 +161,11 @@ def test_rm_deletes_a_run_only_if_its_output_and_results_have_come_back(
         call=lambda behavior, payload: called.append(behavior),
         show=lambda *_: None,
     )
-    assert Watch(session, "0123abcd", None, results=Results(session, [])).to_the_end(remove=True) == code
+    assert (
+        RunWatcher(session, "0123abcd", None, results=ResultsDownloader(session, [])).follow_until_exit(
+            remove=True
+        )
+        == code
+    )
     assert called == ([] if code else ["/dms/node/deployment/delete"])
     assert ("the deployment stays" in capfd.readouterr().err) == bool(code)

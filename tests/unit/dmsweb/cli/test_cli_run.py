@@ -15,24 +15,24 @@ from deployments.spec.ensemble.text.shorthand import ShorthandError
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.stdin import has_input
 from dmsweb.cli.main import run
-from dmsweb.cli.run.run import literal
-from dmsweb.cli.run.single import Single, port, variables, volume
+from dmsweb.cli.run.run import dump_escaped_ensemble
+from dmsweb.cli.run.single_task import SingleTask, parse_port_option, parse_volume_option, resolve_env_options
 
 
-def single(**changes) -> Single:
+def single(**changes) -> SingleTask:
     given: dict[str, Any] = {
         "executor": "docker",
         "image": "dms.local/base:1",
         "command": ["true"],
         "cpu": 0.5,
     }
-    return Single(**(given | {"ram": "64MiB", "disk": "64MiB"} | changes))
+    return SingleTask(**(given | {"ram": "64MiB", "disk": "64MiB"} | changes))
 
 
 def test_everything_is_carried():
     tree = single(
         gpus="2", environment=["A=1"], ports=["53/udp", "20000:80"], volumes=["data:/d:ro"], name="mine"
-    ).ensemble()
+    ).build_ensemble()
     ensemble = parse_ensemble(json.dumps(tree)).require_ensemble()
     spec, node = ensemble.allocations["main"], ensemble.nodes["here"]
     assert (spec.type, len(spec.resources.gpus), spec.resources.ram_bytes) == ("task", 2, 64 << 20)
@@ -47,7 +47,7 @@ def test_the_words_of_the_command_arrive_as_they_are(words):
     # Only a template's mark is refused, as everywhere in ensembles.
     if any("{{" in word or "{$" in word for word in words):
         return
-    parsed = parse_ensemble(literal(single(command=words).ensemble()))
+    parsed = parse_ensemble(dump_escaped_ensemble(single(command=words).build_ensemble()))
     assert parsed.require_ensemble().allocations["main"].workload.document()["cmd"] == words
 
 
@@ -57,7 +57,7 @@ def test_variables_come_from_options_files_and_the_caller(tmp_path):
         "A=1\nB='$HOME'  # as compose reads it\nC=${FROM}-c\nexport D=\"x y\"\nE=${secret:KEY}\nG\n"
     )
     environ = {"FROM": "here", "F": "f=f", "G": "g"}
-    found = variables(["A=2", "F"], [str(file)], environ)
+    found = resolve_env_options(["A=2", "F"], [str(file)], environ)
     assert found == ["A=2", "B=$HOME", "C=here-c", "D=x y", "E=${secret:KEY}", "G=g", "F=f=f"]
     for names, text, said in (
         (["MISSING"], "", "--env MISSING: it is not set here"),
@@ -66,9 +66,9 @@ def test_variables_come_from_options_files_and_the_caller(tmp_path):
     ):
         file.write_text(text)
         with pytest.raises(ShorthandError, match=said):
-            variables(names, [str(file)], environ)
+            resolve_env_options(names, [str(file)], environ)
     with pytest.raises(ShorthandError, match="No such file"):
-        variables([], ["/nowhere"], {})
+        resolve_env_options([], ["/nowhere"], {})
 
 
 def test_only_a_pipe_or_a_file_with_something_in_it_is_input(tmp_path):
@@ -93,13 +93,13 @@ def test_only_a_pipe_or_a_file_with_something_in_it_is_input(tmp_path):
 @pytest.mark.parametrize("text", ["", "a", "1:2:3", "80/sctp", "x:80"])
 def test_a_port_that_is_none_is_explained(text):
     with pytest.raises(ShorthandError, match="PRIVATE"):
-        port(text)
+        parse_port_option(text)
 
 
 @pytest.mark.parametrize("text", ["", "data", "data:d", ":/d", "data:/d:x"])
 def test_a_volume_that_is_none_is_explained(text):
     with pytest.raises(ShorthandError, match="NAME:/path"):
-        volume(text)
+        parse_volume_option(text)
 
 
 @pytest.mark.parametrize(

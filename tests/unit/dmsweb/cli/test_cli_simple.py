@@ -11,7 +11,7 @@ import pytest
 
 from devtools.answer_types import STUB
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.show import address_lines
+from dmsweb.cli.deployment.show import format_service_urls
 from dmsweb.cli.main import run
 from node.actors.dispatch import get_behavior
 from tests.support.require import ROOT
@@ -21,7 +21,7 @@ DECLARED = [
     for file in sorted((ROOT / "dmsweb" / "cli").rglob("*.py"))
     for function in ast.parse(file.read_text(encoding="utf-8")).body
     for call in getattr(function, "decorator_list", ())
-    if isinstance(call, ast.Call) and ast.unparse(call.func) in ("says", "lists")
+    if isinstance(call, ast.Call) and ast.unparse(call.func) in ("call_and_print", "call_and_print_table")
 ]
 
 
@@ -104,6 +104,6 @@ def test_a_backup_without_a_size_is_listed(site, capsys):
 def test_a_service_has_a_web_address_for_each_port_that_may_speak_http():
     row = {"name": "web", "deployment_id": "abc", "status": "running", "type": "service"}
     session = SimpleNamespace(client=SimpleNamespace(url="http://site"))
-    assert address_lines(session, [row | {"exposed": "8080 5432"}]) == [
+    assert format_service_urls(session, [row | {"exposed": "8080 5432"}]) == [
         "open web in a browser, with your login: http://site/deployments/abc/open/web/8080/"
     ]

@@ -10,7 +10,7 @@ import pytest
 
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment import plan
-from dmsweb.cli.deployment.source import Source, text_of
+from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
 from dmsweb.cli.deployment.translate import translate_
 
 ENSEMBLE = (Path(__file__).parents[4] / "examples" / "hello.yaml").read_text(encoding="utf-8")
@@ -43,7 +43,7 @@ def test_a_low_port_stays_where_a_node_offers_it(monkeypatch: pytest.MonkeyPatch
     file.write_text("services: {web: {image: nginx, ports: ['80:80']}}\n")
     nodes = [{"public_ports": {"own_site": ports}} for ports in ("1024-65535", "80-65535")]
     monkeypatch.setattr(Session, "pages", lambda session, path: nodes)
-    text, differs = text_of(Session(), Source((str(file),)), strict=True)
+    text, differs = load_ensemble_text(Session(), SourceOptions((str(file),)), strict=True)
     assert "public: 80\n" in text
     assert differs == []
 
@@ -62,7 +62,7 @@ def test_what_the_owner_allows_the_caller_is_not_different(
     ]
     monkeypatch.setattr(Session, "call", lambda session, path: {"Allowances": rows})
     monkeypatch.setattr(Session, "get", lambda session, path: {"did": "did:key:me"})
-    _, differs = text_of(Session(), Source((str(file),)), strict=False)
+    _, differs = load_ensemble_text(Session(), SourceOptions((str(file),)), strict=False)
     assert {one["path"] for one in differs} == {"services.web.privileged", "services.web.volumes[1]"}
 
 
@@ -90,37 +90,37 @@ def folder(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
 @pytest.mark.parametrize(
     ("source", "environ", "said", "silent"),
     [
-        (Source(()), {}, ["image: a:file", 'cmd: ["serve"]'], ["\n  tool:"]),
-        (Source(("compose.yml",)), {"TAG": "mine"}, ["image: a:mine"], ["serve"]),
-        (Source((), ("tools",)), {}, ["\n  tool:"], []),
-        (Source(()), {"COMPOSE_PROFILES": "x, tools"}, ["\n  tool:"], []),
+        (SourceOptions(()), {}, ["image: a:file", 'cmd: ["serve"]'], ["\n  tool:"]),
+        (SourceOptions(("compose.yml",)), {"TAG": "mine"}, ["image: a:mine"], ["serve"]),
+        (SourceOptions((), ("tools",)), {}, ["\n  tool:"], []),
+        (SourceOptions(()), {"COMPOSE_PROFILES": "x, tools"}, ["\n  tool:"], []),
         (
-            Source(()),
+            SourceOptions(()),
             {"COMPOSE_FILE": "other.yml:more.yml"},
             ["image: o:file", 'cmd: ["more"]'],
             ["\n  web:"],
         ),
         (
-            Source(()),
+            SourceOptions(()),
             {"COMPOSE_FILE": "other.yml;more.yml", "COMPOSE_PATH_SEPARATOR": ";"},
             ['cmd: ["more"]'],
             ["\n  web:"],
         ),
-        (Source((), (), ("one.env", "two.env")), {}, ["image: a:two"], []),
-        (Source(()), {"COMPOSE_ENV_FILES": "two.env,one.env"}, ["image: a:one"], []),
+        (SourceOptions((), (), ("one.env", "two.env")), {}, ["image: a:two"], []),
+        (SourceOptions(()), {"COMPOSE_ENV_FILES": "two.env,one.env"}, ["image: a:one"], []),
     ],
 )
 def test_files_profiles_and_variables_are_chosen_as_by_compose(
     folder: Path,
     monkeypatch: pytest.MonkeyPatch,
-    source: Source,
+    source: SourceOptions,
     environ: dict[str, str],
     said: list[str],
     silent: list[str],
 ) -> None:
     for name, value in environ.items():
         monkeypatch.setenv(name, value)
-    text, _ = text_of(Session(), source, strict=True)
+    text, _ = load_ensemble_text(Session(), source, strict=True)
     assert [one for one in said if one not in text] == []
     assert [one for one in silent if one in text] == []
 
@@ -131,13 +131,16 @@ def test_translate_takes_the_profiles_and_variables_that_deploy_takes(
     monkeypatch.setenv("COMPOSE_PROFILES", "tools")
     monkeypatch.setenv("COMPOSE_ENV_FILES", "two.env")
     translate_.main(["compose.yml"], standalone_mode=False)
-    assert capfd.readouterr().out == text_of(Session(), Source(("compose.yml",)), strict=True)[0]
+    assert (
+        capfd.readouterr().out
+        == load_ensemble_text(Session(), SourceOptions(("compose.yml",)), strict=True)[0]
+    )
 
 
 def test_the_dotenv_says_which_files_count_also_from_a_folder_below(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(folder / "below")
-    assert "a:file" in text_of(Session(), Source(()), strict=True)[0]
+    assert "a:file" in load_ensemble_text(Session(), SourceOptions(()), strict=True)[0]
     (folder / "below" / ".env").write_text("COMPOSE_FILE=../other.yml\nTAG=below\n")
-    assert "o:below" in text_of(Session(), Source(()), strict=True)[0]
+    assert "o:below" in load_ensemble_text(Session(), SourceOptions(()), strict=True)[0]

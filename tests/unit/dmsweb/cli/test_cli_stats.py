@@ -61,7 +61,7 @@ def slept(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 def test_the_table(capsys: pytest.CaptureFixture[str]) -> None:
     answer = {"Allocations": [FIGURES, FIGURES | {"gpus": [GPU], "at": None, "status": "completed"}]}
-    stats.print_figures(Session().output, answer)
+    stats.print_stats_table(Session().output, answer)
     first, one, ended, gpu = capsys.readouterr().out.splitlines()
     assert first.split()[:3] == ["deployment", "allocation", "cpu"]
     # `exec` and `logs` take these words.
@@ -74,7 +74,7 @@ def test_the_table(capsys: pytest.CaptureFixture[str]) -> None:
 def test_deployments_of_the_same_name_are_told_by_their_ids(capsys: pytest.CaptureFixture[str]) -> None:
     other = FIGURES | {"id": "b2_here.one", "deployment_id": "b2"}
     alone = FIGURES | {"id": "c3_here.one", "deployment_id": "c3", "deployment": "a, b"}
-    stats.print_figures(Session().output, {"Allocations": [FIGURES, other, alone]})
+    stats.print_stats_table(Session().output, {"Allocations": [FIGURES, other, alone]})
     _, one, two, three = capsys.readouterr().out.splitlines()
     assert [line.split()[0] for line in (one, two)] == ["a1", "b2"]
     assert three.startswith("'a, b' ")
@@ -84,19 +84,19 @@ def test_watching_tells_each_sample_once_and_ends_with_the_deployment(slept: lis
     later = FIGURES | {"at": "2026-01-01T00:00:10+00:00"}
     over = FIGURES | {"at": None, "status": "terminated"}
     session = Canned([FIGURES], [FIGURES], [later], [later], [over])
-    told = [answer["Allocations"][0] for answer in stats.samples(session, "web")]
+    told = [answer["Allocations"][0] for answer in stats.poll_stats_samples(session, "web")]
     assert told == [FIGURES, later, over]
     assert max(slept) < 10  # a new sample is looked for before it is due, never much more often
 
 
 def test_watching_waits_for_what_is_not_placed_yet_and_not_for_what_never_will_be() -> None:
     over = FIGURES | {"status": "completed", "at": None}
-    assert len(list(stats.samples(Canned([], [], [over]), "web"))) >= 1
-    assert len(list(stats.samples(Canned([], status="Failed"), "web"))) == 1
+    assert len(list(stats.poll_stats_samples(Canned([], [], [over]), "web"))) >= 1
+    assert len(list(stats.poll_stats_samples(Canned([], status="Failed"), "web"))) == 1
 
 
 def test_ctrl_c_ends_it() -> None:
     session = Canned([FIGURES])
     session.interrupted = True
     with pytest.raises(KeyboardInterrupt):
-        list(stats.samples(session, "web"))
+        list(stats.poll_stats_samples(session, "web"))

@@ -21,9 +21,9 @@ from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.spec.formats.ignore import IgnoreRules
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.files import upload as uploading
-from dmsweb.cli.files.compose import converted
-from dmsweb.cli.files.ignore import files_of
-from dmsweb.cli.files.scan import Reader, scan
+from dmsweb.cli.files.compose import translate_compose_files
+from dmsweb.cli.files.ignore import make_ignore_file_reader
+from dmsweb.cli.files.scan import TreeScanner, scan_into_bundle
 from dmsweb.cli.files.uploads import Uploads
 from workers.storage.files.store import BundleStore
 
@@ -44,7 +44,7 @@ class Played:
             return {"Missing": self.store.list_missing_chunks(payload["Parts"])}
         return {"Type": self.store.commit_bundle(payload["Bundle"]).type}
 
-    def carry(self, path: str, *, body: Iterable[bytes], size: int) -> io.BytesIO:
+    def open_transfer(self, path: str, *, body: Iterable[bytes], size: int) -> io.BytesIO:
         data = b"".join(body)
         assert len(data) == size
         if len(self.bodies) >= self.breaks_after:
@@ -69,14 +69,14 @@ def folder(tmp_path: Path) -> Path:
 def test_an_interrupted_upload_continues(
     tmp_path: Path, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dmsweb.cli.common.patience.PATIENCE_S", 0.0)
+    monkeypatch.setattr("dmsweb.cli.common.retry.RETRY_TIMEOUT_S", 0.0)
     monkeypatch.setattr(uploading, "GROUP_BYTES", BUNDLE_CHUNK_BYTES)
     site: Any = Played(BundleStore(tmp_path / "store"))
     site.breaks_after = 4
     with pytest.raises(Refusal, match="broke"):
-        uploading.upload(site, folder, "top")
+        uploading.upload_path(site, folder, "top")
     site.breaks_after = 1_000
-    found = uploading.upload(site, folder, "top")
+    found = uploading.upload_path(site, folder, "top")
     # At most one part came twice: the site is not asked again right after it has lacked one.
     assert found.bundle.size < sum(map(len, site.bodies)) < found.bundle.size + BUNDLE_CHUNK_BYTES + 200_000
     site.store.verify(found.digest)
@@ -85,7 +85,7 @@ def test_an_interrupted_upload_continues(
     (folder / "7.txt").write_text("another text")
     (folder / "new.txt").write_text("new")
     site.bodies.clear()
-    assert uploading.upload(site, folder, "top").digest != found.digest
+    assert uploading.upload_path(site, folder, "top").digest != found.digest
     assert sum(map(len, site.bodies)) < 100_000
 
 
@@ -95,9 +95,9 @@ def test_a_missing_group_that_overtakes_a_stored_one_does_not_send_it_again(tmp_
     monkeypatch.setattr(uploading, "ThreadPoolExecutor", lambda *_, **__: threads)
     site = Played(BundleStore(tmp_path / "store"))
     site.store.add(b"stored")
-    sender = uploading.Sender(site, Mock())
+    sender = uploading.ChunkUploader(site, Mock())
     for chunk in (b"stored", b"new"):
-        sender.take(compute_chunk_digest(chunk), chunk)
+        sender.add_chunk(compute_chunk_digest(chunk), chunk)
     for call in reversed(threads.submit.call_args_list):
         send, *arguments = call.args
         send(*arguments)
@@ -111,7 +111,7 @@ def test_a_new_file_changes_only_the_part_in_which_it_lies(tmp_path: Path) -> No
     for name in ("0", "05000", "9"):
         (tmp_path / name).write_text("new")
         parts.append(set())
-        scan(tmp_path, lambda digest, data: parts[-1].add(digest))
+        scan_into_bundle(tmp_path, lambda digest, data: parts[-1].add(digest))
     # The new part, the list of entries and the bundle.
     assert len(parts[0]) > 10 and len(parts[1] - parts[0]) <= 4 and len(parts[2] - parts[1]) <= 4
 
@@ -122,8 +122,10 @@ def test_what_the_folder_ignores_stays_behind(tmp_path: Path) -> None:
         (tmp_path / name).write_text(name)
     (tmp_path / ".dockerignore").write_text("*\n")
     (tmp_path / ".dmsignore").write_text("# comment\n\n**/*.pyc\n/cache/\n!cache/deep/keep\n.d*\n")
-    ignored = IgnoreRules.for_upload(files_of(tmp_path))
-    found = [os.fsdecode(entry.path) for entry in Reader(tmp_path, lambda *_: None, ignored).entries()]
+    ignored = IgnoreRules.for_upload(make_ignore_file_reader(tmp_path))
+    found = [
+        os.fsdecode(entry.path) for entry in TreeScanner(tmp_path, lambda *_: None, ignored).iter_entries()
+    ]
     assert found == [".", "cache", "cache/deep", "cache/deep/keep", "data", "data/cache", "keep.py", "sub"]
 
 
@@ -152,7 +154,7 @@ def test_links_that_lead_out_stay_behind_and_are_named(folder: Path) -> None:
     (folder / "out").symlink_to("/etc/passwd")
     (folder / "in").symlink_to("./large")
     os.mkfifo(folder / "pipe")
-    found = scan(folder)
+    found = scan_into_bundle(folder)
     assert found.left_out == [
         "'out' leads out of the folder, to '/etc/passwd'",
         "'pipe' is no file, folder or link",
@@ -162,11 +164,11 @@ def test_links_that_lead_out_stay_behind_and_are_named(folder: Path) -> None:
 
 def test_a_changed_time_sends_no_content_again(tmp_path: Path, folder: Path) -> None:
     site: Any = Played(BundleStore(tmp_path / "store"))
-    first = uploading.upload(site, folder, "top", dated=True)
+    first = uploading.upload_path(site, folder, "top", dated=True)
     for path in folder.iterdir():
         os.utime(path, (5, 5))
     site.bodies.clear()
-    second = uploading.upload(site, folder, "top", dated=True)
+    second = uploading.upload_path(site, folder, "top", dated=True)
     sent = {compute_chunk_digest(part) for body in site.bodies for part in decode_chunk_frames(body)}
     assert second.digest != first.digest and sent == {second.digest, *second.bundle.list}
 
@@ -193,7 +195,9 @@ def project(tmp_path: Path) -> Path:
 def translated(project: Path, service: str) -> Any:
     site: Any = Played(BundleStore(project / "store"))
     content = f"services: {{web: {{image: x, {service}}}}}".encode()
-    return converted(["compose.yaml"], project, content=content, uploads=Uploads(site=site)).ensemble
+    return translate_compose_files(
+        ["compose.yaml"], project, content=content, uploads=Uploads(site=site)
+    ).ensemble
 
 
 @pytest.mark.parametrize("service", ["build: ./app", "volumes: [./app:/app]", "volumes: ['./app:/app:ro']"])
@@ -213,7 +217,7 @@ def test_files_that_stay_behind_cause_no_warning(project: Path, capfd: pytest.Ca
 def test_a_mounted_file_travels_with_its_time(project: Path) -> None:
     ensemble = translated(project, "volumes: ['./app/main.py:/main.py:ro']")
     (file,) = ensemble.allocations["web"].workload.document()["files"]
-    assert file["bundle"] == scan(project / "app" / "main.py", dated=True, owned=True).digest
+    assert file["bundle"] == scan_into_bundle(project / "app" / "main.py", dated=True, owned=True).digest
 
 
 def test_a_short_text_has_its_time_except_for_earlier_releases() -> None:

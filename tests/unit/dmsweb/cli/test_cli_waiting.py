@@ -17,10 +17,10 @@ def test_a_long_step_is_named_once_in_nine_seconds(monkeypatch, capsys):
         pages=lambda path, **_: rows.get(path, []),
         deployment=lambda _: {"status": "Provisioning", "only_tasks": False, "reason": ""},
     )
-    steps = waiting.Steps(site, "0123abcd")
+    steps = waiting.EventPrinter(site, "0123abcd")
     for second in range(20):
         clock.now = float(second)
-        steps.tell()
+        steps.print_new_events()
     assert capsys.readouterr().err.splitlines() == [
         f"  after {seconds} s: web: pulling its image: 40 %" for seconds in (9, 18)
     ]

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.launch.worker import _stay
+from dmsweb.cli.launch.worker import _run_in_foreground
 from dmsweb.cli.main import run
 from dmsweb.home import Home
-from dmsweb.launch import control, shared
-from dmsweb.launch.control import Start
+from dmsweb.launch import control, site_addresses
+from dmsweb.launch.control import StartingSupervisor
 
 
 @pytest.mark.parametrize(("code", "said"), [(0, ""), (3, "the worker ended with exit code 3")])
@@ -23,7 +23,9 @@ def test_a_worker_that_ends_adds_no_document(
 ) -> None:
     monkeypatch.setattr("signal.signal", lambda *_: None)
     with subprocess.Popen([sys.executable, "-c", f"raise SystemExit({code})"]) as process:
-        left = _stay(Session(json=True, home=Home(tmp_path)), Start(process, 0, tmp_path), {})
+        left = _run_in_foreground(
+            Session(json=True, home=Home(tmp_path)), StartingSupervisor(process, 0, tmp_path), {}
+        )
     out, err = capsys.readouterr()
     assert (left, out) == (min(code, 1), "")
     assert said in err
@@ -37,7 +39,7 @@ def test_the_home_of_a_stopped_site_on_postgresql_joins_no_other(
     monkeypatch.setenv("DMS_HOME", str(tmp_path))
     home.path("run", "last.json").write_text('{"port": 8765}')
     if past == "joined":
-        shared.keep(home, shared.Shared("postgresql://127.0.0.1/dms", ""))
+        site_addresses.save_addresses(home, site_addresses.SharedAddresses("postgresql://127.0.0.1/dms", ""))
     elif past == "left":
         control.forget_port(home)
     assert run(["worker", "--join", "no-link", "--json"]) == 1

@@ -26,8 +26,8 @@ def test_a_refusal_ends_the_logs_and_is_told(monkeypatch: pytest.MonkeyPatch, re
             time.sleep(0.01)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(up, "invoke", endless_logs)
-    monkeypatch.setattr(up, "_exit_code", Mock(side_effect=[refusal if refused == "poll" else 0]))
+    monkeypatch.setattr(up, "invoke_command", endless_logs)
+    monkeypatch.setattr(up, "_find_first_exit_code", Mock(side_effect=[refusal if refused == "poll" else 0]))
     with pytest.raises(Refusal, match="try again"):
-        up._follow(session, "shop", [], {"tests"})
+        up._follow_logs_then_stop(session, "shop", [], {"tests"})
     session.output.log.assert_called_once_with("shop may still run")

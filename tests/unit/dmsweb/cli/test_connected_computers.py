@@ -27,8 +27,8 @@ from deployments.access.subnet.rules.wire import Endpoint, Holding, Link, Networ
 from deployments.access.subnet.services import record_router_report
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, Router, Subnet, SubnetClient
-from dmsweb.accounts.services import user_switch
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.services import set_user_active
+from dmsweb.accounts.token.services import create_api_token
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.port.connect import connect
 from dmsweb.cli.port.subnet import subnet
@@ -136,7 +136,7 @@ ENDS = {
     "its person disconnects it": lambda scene: scene.ask("charlie", f"{CLIENT}/end", Client="laptop"),
     "the owner disconnects it": lambda scene: scene.ask("bob", f"{CLIENT}/end", Client="laptop"),
     "its time is over": lambda scene: SubnetClient.objects.update(expires_at=timezone.now()),
-    "the account is disabled": lambda scene: user_switch(scene.people.charlie, active=False),
+    "the account is disabled": lambda scene: set_user_active(scene.people.charlie, active=False),
     "the share is lowered": lambda scene: scene.share("see"),
     "the share ends": lambda scene: scene.share(None),
     "the role loses the capability": lambda scene: [
@@ -206,7 +206,7 @@ def test_a_computer_is_refused_where_no_router_can_run(scene: Scene) -> None:
 
 
 def test_a_computer_does_not_outlast_the_api_token_that_connects_it(scene: Scene, client: Any) -> None:
-    headers = {"authorization": f"Bearer {token_create(scene.people.bob, days=1)}"}
+    headers = {"authorization": f"Bearer {create_api_token(scene.people.bob, days=1)}"}
 
     def new(**more: Any) -> Any:
         asked = {"ID": "shop", "PublicKey": generate_wireguard_keys()[1]} | more

@@ -12,9 +12,9 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.formats.ignore import IgnorePatterns, IgnoreRules
-from dmsweb.cli.files.context import packed_by, with_contexts
-from dmsweb.cli.files.ignore import files_of
-from dmsweb.cli.files.scan import scan
+from dmsweb.cli.files.build_contexts import make_context_packer, substitute_context_digests
+from dmsweb.cli.files.ignore import make_ignore_file_reader
+from dmsweb.cli.files.scan import scan_into_bundle
 from dmsweb.cli.files.uploads import Uploads
 from workers.storage.files.context import BundleBuildContext
 from workers.storage.files.store import BundleStore
@@ -39,9 +39,9 @@ def test_a_digest_takes_the_place_of_each_folder(tmp_path: Path) -> None:
     uploads = Uploads()
     uploads.folder = tmp_path
     with pytest.raises(Refusal, match=r"there is no file \./app/Dockerfile"):
-        with_contexts(TEXT, packed_by(uploads))
+        substitute_context_digests(TEXT, make_context_packer(uploads))
     (tmp_path / "app" / "Dockerfile").write_text("FROM x")
-    text = with_contexts(TEXT, packed_by(uploads))
+    text = substitute_context_digests(TEXT, make_context_packer(uploads))
     app, other = (uploads.pack_build_context(*one) for one in (("./app", "Dockerfile"), ("other", "")))
     assert text == TEXT.replace("build: ./app", f'build: "{app}"').replace(": other", f': "{other}"')
     ensemble = parse_ensemble(text).require_ensemble()
@@ -53,7 +53,7 @@ def test_a_digest_takes_the_place_of_each_folder(tmp_path: Path) -> None:
 
 def test_the_dockerfile_travels_even_if_it_is_ignored(tmp_path: Path) -> None:
     (tmp_path / ".dockerignore").write_text("*\n")
-    ignored = IgnoreRules.for_build(files_of(tmp_path), "docker/web")
+    ignored = IgnoreRules.for_build(make_ignore_file_reader(tmp_path), "docker/web")
     paths = (b"secret", b"docker/other", b"docker/web")
     assert [ignored.matches(path) for path in paths] == [True, True, False]
     assert not ignored.matches_all(b"docker")
@@ -82,8 +82,8 @@ def test_an_image_gets_nothing_that_docker_leaves_out(
         tmp_path / "top", {"Dockerfile": "FROM x", "tls/server.key": "private", "data/a": "", **files}
     )
     store = BundleStore(tmp_path / "store")
-    ignored = IgnoreRules.for_build(files_of(top), "Dockerfile") if by_command_line else None
-    digest = scan(top, lambda _, data: store.add(data), ignored=ignored).digest
+    ignored = IgnoreRules.for_build(make_ignore_file_reader(top), "Dockerfile") if by_command_line else None
+    digest = scan_into_bundle(top, lambda _, data: store.add(data), ignored=ignored).digest
     assert by_command_line == (store.file(digest, "tls/server.key", 100) is None)
     folder = BundleBuildContext(store, digest, lambda: None, refetchable=False)
     with tarfile.open(fileobj=io.BytesIO(b"".join(folder.archive({".dockerignore": b""}, ["/"])))) as tar:

@@ -12,7 +12,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.launch import demo, up
-from dmsweb.cli.launch.demo import DOCKER_FOR_USER, _executor
+from dmsweb.cli.launch.demo import DOCKER_FOR_USER, _choose_executor
 from dmsweb.cli.main import run
 from workers.executors.docker.engine import INSTALL_HINT
 from workers.executors.process.cgroups import DELEGATE, ONLY_ROOT
@@ -31,7 +31,9 @@ def test_a_user_without_an_executor_gets_one_step(
 ) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     with pytest.raises(Refusal) as refused:
-        _executor({"docker": {"hint": for_docker}, "process": {"hint": for_sandbox}}, was_running=False)
+        _choose_executor(
+            {"docker": {"hint": for_docker}, "process": {"hint": for_sandbox}}, was_running=False
+        )
     assert refused.value.hint.partition("; then run ")[0] == step
 
 
@@ -55,10 +57,10 @@ def fake_site(monkeypatch, tmp_path):
     monkeypatch.setenv("DMS_PORT", "0")
     monkeypatch.setattr(Session, "call", call)
     monkeypatch.setattr(Session, "deployment", lambda *_: {"status": site.status})
-    monkeypatch.setattr(up, "bring_up", lambda *_, detach: (None, {}))
-    monkeypatch.setattr(up, "end_start", lambda _: site.events.append("stop site"))
-    monkeypatch.setattr(demo, "wait_for", wait_for)
-    monkeypatch.setattr(demo, "_node", lambda _: {"executors": executors})
+    monkeypatch.setattr(up, "start_site_and_wait", lambda *_, detach: (None, {}))
+    monkeypatch.setattr(up, "abort_start", lambda _: site.events.append("stop site"))
+    monkeypatch.setattr(demo, "wait_for_deployment", wait_for)
+    monkeypatch.setattr(demo, "_wait_for_node", lambda _: {"executors": executors})
     monkeypatch.setattr(demo, "_create_login_link", lambda _: "LINK")
     monkeypatch.setattr(demo, "_install_libp2p", lambda: site.events.append("install libp2p"))
     return site
@@ -114,7 +116,7 @@ def test_failed_demo_leaves_nothing_running(fake_site, capsys, outcome, code, ev
 
 
 def test_failed_demo_keeps_a_site_that_was_running(fake_site, monkeypatch):
-    monkeypatch.setattr(demo.control, "status", lambda _: {"ready": True})
+    monkeypatch.setattr(demo.control, "read_site_status", lambda _: {"ready": True})
     fake_site.outcome = interrupt
     assert run(["demo"]) == 130
     assert fake_site.events == ["stop example"]

@@ -17,8 +17,8 @@ from deployments.spec.formats.entries import (
     include_external_links,
 )
 from deployments.spec.formats.ignore import IgnoreRules
-from dmsweb.cli.files.ignore import files_of
-from dmsweb.cli.files.scan import scan
+from dmsweb.cli.files.ignore import make_ignore_file_reader
+from dmsweb.cli.files.scan import scan_into_bundle
 from workers.storage.files.context import BundleBuildContext
 from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import ensure_bundle_tree
@@ -30,9 +30,9 @@ def test_only_a_build_gets_a_link_that_leads_out(tmp_path: Path) -> None:
     (top / "enabled/site").symlink_to("/etc/available/site")
     (top / "ignored").symlink_to("/etc")
     (top / ".dockerignore").write_text("ignored\n.dockerignore\n")
-    assert len(scan(top).left_out) == 2
-    ignored = IgnoreRules.for_build(files_of(top), "")
-    found = scan(top, lambda _, data: store.add(data), ignored=ignored, for_image=True)
+    assert len(scan_into_bundle(top).left_out) == 2
+    ignored = IgnoreRules.for_build(make_ignore_file_reader(top), "")
+    found = scan_into_bundle(top, lambda _, data: store.add(data), ignored=ignored, for_image=True)
     assert not found.left_out
     store.commit_bundle(found.digest)
     folder = BundleBuildContext(store, found.digest, lambda: None, refetchable=False)

@@ -218,7 +218,7 @@ def test_commands_show_the_replaced_instance_only_on_request(moved: Moved, dms: 
 def test_stop_waits_for_the_end_of_one_allocation(
     moved: Moved, dms: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(control, "rest", lambda began: world.ended(moved.new, "stopped"))
+    monkeypatch.setattr(control, "sleep_before_next_poll", lambda began: world.ended(moved.new, "stopped"))
     assert dms(control.stop, "shop", "web", "--wait") == "web of shop has ended\n"
 
 
@@ -248,9 +248,9 @@ def test_a_start_takes_back_a_stop_that_is_not_over(moved: Moved, dms: Any) -> N
 
 def test_a_service_is_not_up_while_its_next_attempt_is_only_wished(moved: Moved, dms: Any) -> None:
     Allocation.objects.filter(pk=moved.new.pk).update(up_at=timezone.now())
-    assert "timed_out" not in waiting.wait_for(Session(), moved.deployment.pk, 0)
+    assert "timed_out" not in waiting.wait_for_deployment(Session(), moved.deployment.pk, 0)
     dms(control.restart, "shop")
-    assert waiting.wait_for(Session(), moved.deployment.pk, 0)["timed_out"]
+    assert waiting.wait_for_deployment(Session(), moved.deployment.pk, 0)["timed_out"]
 
 
 def test_pages_show_the_id_and_fold_the_replaced_instance_away(moved: Moved) -> None:

@@ -19,10 +19,10 @@ from capabilities.key import custody
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from dmsweb.api.limits import body_of
-from dmsweb.cli.launch.redeem import redeem
-from dmsweb.launch.shared import Shared
-from dmsweb.setup.certificate import certificate_ensure
+from dmsweb.api.limits import read_asgi_body
+from dmsweb.cli.launch.redeem import redeem_worker_invitation
+from dmsweb.launch.site_addresses import SharedAddresses
+from dmsweb.setup.certificate import ensure_certificate
 from node.actors.registry import Call
 from node.actors.rules.envelope import Envelope
 from node.models import Node
@@ -38,7 +38,7 @@ def listening(key: PrivateKey, tls: Path) -> Iterator[str]:
     """A site of this key, its certificate in the folder `tls`, that gives GIVEN to whoever asks; its address."""
 
     async def answer(scope: Any, receive: Any, send: Any) -> None:
-        question = Envelope.parse(await body_of(receive) or b"")
+        question = Envelope.parse(await read_asgi_body(receive) or b"")
         sealed = rules.seal_worker_credentials(GIVEN, question.payload()["Key"], question.sender.id_did)
         await send({"type": "http.response.start", "status": 200, "headers": []})
         reply = question.reply(sealed, nonce=time.time_ns()).sign(key)
@@ -69,7 +69,7 @@ def test_the_link_of_a_machine_holds_for_a_certificate_of_the_site_s_own(
     key = PrivateKey.generate()
     custody.cache_node_key(key)
     settings.DMS_TLS_SELF = True
-    certificate_ensure(settings.DMS_HOME)
+    ensure_certificate(settings.DMS_HOME)
     host = Identity.objects.create(did=encode_did_key(key.public), kind=Identity.Kind.NODE, name="host")
     node = Node.objects.create(
         identity=host, name="host", peer_id=key.public.peer_id(), cid=key.public.cid(), public_key=b"k"
@@ -80,6 +80,8 @@ def test_the_link_of_a_machine_holds_for_a_certificate_of_the_site_s_own(
         with listening(key, settings.DMS_HOME.path("tls")) as address:
             monkeypatch.setenv("DMS_ADVERTISE", address)
             _, link, _ = invite_worker_node(call, name="two", lifetime=timedelta(hours=1))
-            assert redeem(link.text(), print, settings.DMS_HOME) == Shared(**GIVEN, host_did=host.did)
+            assert redeem_worker_invitation(link.text(), print, settings.DMS_HOME) == SharedAddresses(
+                **GIVEN, host_did=host.did
+            )
     finally:
         custody.clear_key_cache()

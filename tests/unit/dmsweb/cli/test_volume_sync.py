@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from dmsweb.cli.volume.sync import CREATE, existing_or_new
+from dmsweb.cli.volume.sync import CREATE, get_or_create_volume
 from node.actors.invocation import invoke
 from node.models import Volume
 
@@ -21,6 +21,6 @@ def test_a_bare_name_never_means_the_volume_of_somebody_else(people, monkeypatch
         return invoke(identity=me, path=path, payload=payload, source="cli").wire()
 
     session = SimpleNamespace(call=call, get=lambda path: {"did": me.did}, output=SimpleNamespace(log=print))
-    assert existing_or_new(session, {"Name": "bob/data"})["ID"] == bobs.pk
-    new, again = (existing_or_new(session, {"Name": "data"})["ID"] for _ in range(2))
+    assert get_or_create_volume(session, {"Name": "bob/data"})["ID"] == bobs.pk
+    new, again = (get_or_create_volume(session, {"Name": "data"})["ID"] for _ in range(2))
     assert new == again != bobs.pk

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from psycopg.conninfo import conninfo_to_dict
 
-from dmsweb.database.address import DatabaseAddress, Server
+from dmsweb.database.address import DatabaseAddress, DatabaseServer
 
 WORDS = st.text(st.characters(exclude_categories=["Cs", "Cc", "Zs", "Zl", "Zp"]), min_size=1, max_size=8)
 SERVERS = st.tuples(
@@ -22,7 +22,7 @@ def test_an_address_means_what_it_means_to_libpq(user, password, name, servers):
     login = f"{quote(user, safe='')}:{quote(password, safe='')}"
     listed = ",".join(f"{host}:{port}" for host, port in servers)
     url = f"postgresql://{login}@{listed}/{quote(name, safe='')}?sslmode=require"
-    assert DatabaseAddress.parse(url).libpq().items() >= conninfo_to_dict(url).items()
+    assert DatabaseAddress.parse(url).build_libpq_parameters().items() >= conninfo_to_dict(url).items()
 
 
 @given(st.text(max_size=30))
@@ -35,10 +35,18 @@ def test_any_text_is_read_or_refused_without_its_password(text):
 
 @pytest.mark.parametrize("url", ["postgres://a,b:6432/dms", "postgresql:///dms?host=a,b&port=6432"])
 def test_a_single_port_counts_for_all_servers(url):
-    assert DatabaseAddress.parse(url).servers == (Server("a", "6432"), Server("b", "6432"))
+    assert DatabaseAddress.parse(url).servers == (DatabaseServer("a", "6432"), DatabaseServer("b", "6432"))
 
 
 def test_several_servers_ask_for_the_primary_unless_the_address_says_otherwise():
-    assert "target_session_attrs" not in DatabaseAddress.parse("postgresql://a/dms").libpq()
-    assert DatabaseAddress.parse("postgresql://a,b/dms").libpq()["target_session_attrs"] == "read-write"
-    assert DatabaseAddress.parse("postgresql://a,b/dms?connect_timeout=9").libpq()["connect_timeout"] == "9"
+    assert "target_session_attrs" not in DatabaseAddress.parse("postgresql://a/dms").build_libpq_parameters()
+    assert (
+        DatabaseAddress.parse("postgresql://a,b/dms").build_libpq_parameters()["target_session_attrs"]
+        == "read-write"
+    )
+    assert (
+        DatabaseAddress.parse("postgresql://a,b/dms?connect_timeout=9").build_libpq_parameters()[
+            "connect_timeout"
+        ]
+        == "9"
+    )

@@ -19,8 +19,8 @@ from django.conf import settings
 from django.db import connections, models
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.database import moving
-from dmsweb.database.moving import FILES
+from dmsweb.database import sqlite_import
+from dmsweb.database.sqlite_import import FILES
 from dmsweb.home import Home
 from tests.support.migrated import tables_give
 from tests.support.require import ROOT
@@ -182,7 +182,7 @@ def test_every_row_of_every_table_arrives_as_it_was_or_nothing_does(aliases):
 def test_the_database_of_another_site_is_not_touched(tmp_path, monkeypatch, settings):
     world.make_node()
     settings.DMS_HOME = Home(tmp_path)
-    monkeypatch.setattr(moving, "connections", {moving.NEW: Mock(vendor="postgresql")})
-    monkeypatch.setattr(moving, "migrate_if_needed", Mock(side_effect=AssertionError))
+    monkeypatch.setattr(sqlite_import, "connections", {sqlite_import.NEW: Mock(vendor="postgresql")})
+    monkeypatch.setattr(sqlite_import, "migrate_if_needed", Mock(side_effect=AssertionError))
     with pytest.raises(Refusal, match="the database belongs to the node"):
-        moving.move(tmp_path)
+        sqlite_import.copy_sqlite_to_postgresql(tmp_path)

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor import examine, sandbox
+from dmsweb.launch.doctor import run_machine_checks, sandbox
 from workers.executors import registry
 from workers.executors.base import Availability
 from workers.probes import gpu
@@ -17,8 +17,8 @@ def crash(*_: object) -> None:
 
 
 def test_doctor_reports_crash_and_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sandbox, "sandbox", crash)
-    checks = {check.name: check for check in examine(Home(tmp_path))}
+    monkeypatch.setattr(sandbox, "check_sandbox", crash)
+    checks = {check.name: check for check in run_machine_checks(Home(tmp_path))}
     assert [name for name, check in checks.items() if "crashed" in check.detail] == ["sandbox"]
     assert "AttributeError: no such call" in checks["sandbox"].detail
     assert not checks["sandbox"].ok and not checks["sandbox"].needed

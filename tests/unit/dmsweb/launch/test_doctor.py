@@ -14,10 +14,19 @@ from typing import ClassVar
 import pytest
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor import containers, examine, gpu, host, identity, programs, sandbox, setups
-from dmsweb.launch.doctor.check import tried
+from dmsweb.launch.doctor import (
+    containers,
+    gpu,
+    host,
+    identity,
+    programs,
+    run_machine_checks,
+    sandbox,
+    setups,
+)
+from dmsweb.launch.doctor.check import find_command_error
 from dmsweb.launch.processes import table
-from dmsweb.launch.report import StartFault
+from dmsweb.launch.report import StartupError
 from tests.support.identity_provider import identity_provider
 from tests.support.require import ROOT, require
 from workers.executors.process import cgroups, namespaces
@@ -29,7 +38,7 @@ NAMES += ["network_programs", "user_namespaces", "sandbox", "vm", "gpu", "libp2p
 
 
 def test_every_check_has_its_members(tmp_path: Path) -> None:
-    checks = examine(Home(tmp_path / "home"))
+    checks = run_machine_checks(Home(tmp_path / "home"))
     # These two are checked only where an engine answers.
     assert [check.name for check in checks if check.name not in ("limits", "networks")] == NAMES
     for check in checks:
@@ -43,12 +52,12 @@ def test_a_missing_network_program_is_named_with_its_package(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, program: str, package: str
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(programs, "ADMINISTRATORS", str(tmp_path))
+    monkeypatch.setattr(programs, "SBIN_PATH", str(tmp_path))
     for name in (*programs.ROUTER, programs.CARRIER):
         (tmp_path / name).touch(0o755)
-    assert programs.for_networks().ok
+    assert programs.check_network_programs().ok
     (tmp_path / program).unlink()
-    check = programs.for_networks()
+    check = programs.check_network_programs()
     assert (check.ok, check.hint) == (False, f"apt-get install {package}")
     assert ("no firewall" in check.cost) is (program == "nft")
 
@@ -60,12 +69,12 @@ def test_doctor_looks_for_the_programs_that_the_images_need() -> None:
 
 def test_a_docker_host_that_does_not_answer(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/none.sock")
-    check = containers.engine()
+    check = containers.check_engine()
     assert not check.ok
     assert "no such file" in check.detail
     assert check.hint == "correct or unset DOCKER_HOST"
     monkeypatch.setenv("DOCKER_HOST", "gopher://x")
-    assert "not a valid address" in containers.engine().detail
+    assert "not a valid address" in containers.check_engine().detail
 
 
 @pytest.fixture
@@ -92,7 +101,7 @@ def write_file(path: Path, text: str = "") -> None:
 
 @pytest.mark.parametrize("engine_facts", ["docker.sock", "podman/podman.sock"], indirect=True)
 def test_rootless_socket_is_found_as_the_node_finds_it(engine_facts, tmp_path):
-    check = containers.engine()
+    check = containers.check_engine()
     assert check.ok and str(tmp_path) in check.detail
     assert setups.check_rootless(tmp_path) is None
     engine_facts["SecurityOptions"] = ["name=rootless"]
@@ -133,7 +142,7 @@ def test_something_else_on_the_socket(monkeypatch: pytest.MonkeyPatch, tmp_path:
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "closed.sock"))
     monkeypatch.setattr(containers, "DEFAULT_SOCKET", str(tmp_path / "closed.sock"))
-    assert "refused" in containers.engine().detail
+    assert "refused" in containers.check_engine().detail
 
 
 def test_the_group_is_named_when_the_socket_may_not_be_opened(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -141,9 +150,9 @@ def test_the_group_is_named_when_the_socket_may_not_be_opened(monkeypatch: pytes
         raise PermissionError(13, "Permission denied")
 
     monkeypatch.delenv("DOCKER_HOST", raising=False)
-    monkeypatch.setattr(containers, "_answers", refused)
+    monkeypatch.setattr(containers, "_check_socket", refused)
     monkeypatch.setattr(containers, "DEFAULT_SOCKET", "/dev/null")
-    check = containers.engine()
+    check = containers.check_engine()
     assert not check.ok
     assert "usermod -aG root" in check.hint
 
@@ -166,7 +175,7 @@ def test_a_proxy_must_not_catch_this_machine(
         monkeypatch.delenv(name.lower(), raising=False)
     for name, value in environment.items():
         monkeypatch.setenv(name, value)
-    assert host.proxy().ok is ok
+    assert host.check_proxy().ok is ok
 
 
 def test_a_taken_port_is_found(tmp_path: Path) -> None:
@@ -175,30 +184,30 @@ def test_a_taken_port_is_found(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         table.write_json(home.path("run", "last.json"), {"port": port})
-        assert not host.port(home).ok
-    assert host.port(home).ok
+        assert not host.check_port(home).ok
+    assert host.check_port(home).ok
 
 
 def test_no_redis_stops_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     def none() -> str:
-        raise StartFault("no Redis", "install redis-server")
+        raise StartupError("no Redis", "install redis-server")
 
     monkeypatch.delenv("REDIS_URL", raising=False)
-    monkeypatch.setattr(host, "broker_program", none)
-    check = host.broker()
+    monkeypatch.setattr(host, "locate_broker_program", none)
+    check = host.check_broker()
     assert (check.ok, check.needed, check.hint) == (False, True, "install redis-server")
 
 
 def test_a_disk_below_the_least_is_needed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("shutil.disk_usage", lambda path: type("Usage", (), {"free": 1 << 20})())
-    check = host.disk(Home(tmp_path / "a" / "b"))
+    check = host.check_disk(Home(tmp_path / "a" / "b"))
     assert (check.ok, check.needed) == (False, True)
 
 
 def test_no_sandbox_says_which_step_failed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert not sandbox.user_namespaces().ok
-    found = sandbox.sandbox()
+    assert not sandbox.check_user_namespaces().ok
+    found = sandbox.check_sandbox()
     assert not found.ok
     assert "bwrap not on PATH" in found.detail
     assert "apt-get install bubblewrap" in found.hint
@@ -211,7 +220,7 @@ def test_a_sandbox_whose_limits_cannot_be_set_does_not_count(monkeypatch: pytest
         raise cgroups.CgroupsUnavailableError("no part of it is delegated to this user")
 
     monkeypatch.setattr(cgroups.CgroupManager, "create", none)
-    found = sandbox.sandbox()
+    found = sandbox.check_sandbox()
     assert (found.ok, "no part of it is delegated" in found.detail) == (False, True)
     assert found.hint == cgroups.describe_cgroup_fix()
 
@@ -253,12 +262,12 @@ def test_namespaces_count_as_allowed_if_only_bubblewrap_may_make_them(
     require("bwrap")
     (tmp_path / "unshare").symlink_to("/bin/false")
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    assert sandbox.user_namespaces().ok
+    assert sandbox.check_user_namespaces().ok
 
 
 def test_a_redis_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REDIS_URL", "unix:///nowhere/redis.sock")
-    check = host.broker()
+    check = host.check_broker()
     assert not check.ok
     assert "REDIS_URL" in check.hint
 
@@ -300,25 +309,25 @@ def test_limits_that_the_engine_cannot_apply_are_named(
         thread.start()
         try:
             monkeypatch.setenv("DOCKER_HOST", f"unix://{path}")
-            assert containers.engine().ok  # containers run all the same
-            check = containers.limits()
+            assert containers.check_engine().ok  # containers run all the same
+            check = containers.check_limits()
             assert check and (check.ok, "NanoCPUs can not be set" in check.detail) == (False, True)
             monkeypatch.setattr(Engine, "refusal", "")
             monkeypatch.setattr(Engine, "facts", {"MemoryLimit": False, "CpuCfsQuota": True})
-            check = containers.limits()
+            check = containers.check_limits()
             assert check and (check.ok, "cannot limit memory" in check.detail) == (False, True)
             monkeypatch.setattr(Engine, "facts", {"MemoryLimit": True, "CpuCfsQuota": True})
-            check = containers.limits()
+            check = containers.check_limits()
             assert check and check.ok
         finally:
             server.shutdown()
             thread.join()
-    assert containers.limits() is None  # nothing answers any more
+    assert containers.check_limits() is None  # nothing answers any more
 
 
 def test_a_real_engine_takes_the_limits_and_keeps_nothing_of_the_trial() -> None:
     require("docker")
-    check = containers.limits()
+    check = containers.check_limits()
     assert check and check.ok
 
 
@@ -326,28 +335,28 @@ def test_a_gpu_without_the_toolkit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", lambda name: None)
     # As newer engines say it, with or without the toolkit.
     facts: dict[str, object] = {"Runtimes": {"runc": {}}, "CDISpecDirs": ["/etc/cdi", "/var/run/cdi"]}
-    monkeypatch.setattr(gpu, "ask", lambda path, question: facts)
-    check = gpu._nvidia()
+    monkeypatch.setattr(gpu, "query_engine", lambda path, question: facts)
+    check = gpu._check_nvidia()
     assert check.ok and "without NVIDIA's toolkit" in check.detail
     facts["DiscoveredDevices"] = [{"Source": "cdi", "ID": "nvidia.com/gpu=all"}]
-    assert gpu._nvidia().ok
-    monkeypatch.setattr(gpu, "ask", lambda path, question: {"Runtimes": {"nvidia": {}}})
-    assert gpu._nvidia().ok
+    assert gpu._check_nvidia().ok
+    monkeypatch.setattr(gpu, "query_engine", lambda path, question: {"Runtimes": {"nvidia": {}}})
+    assert gpu._check_nvidia().ok
 
 
 def test_a_command_that_hangs_or_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr("dmsweb.launch.doctor.check.TIMEOUT_S", 0.05)
-        assert tried(["sleep", "5"]) == "sleep does not answer"
-    assert tried(["no-such-program"]) == "no-such-program: No such file or directory"
-    assert tried(["true"]) is None
+        assert find_command_error(["sleep", "5"]) == "sleep does not answer"
+    assert find_command_error(["no-such-program"]) == "no-such-program: No such file or directory"
+    assert find_command_error(["true"]) is None
 
 
 def test_the_identity_provider(monkeypatch: pytest.MonkeyPatch) -> None:
     def told(**changes: str) -> str:
         for name, value in changes.items():
             monkeypatch.setenv(f"DMS_OIDC_{name}", value)
-        check = identity.provider()
+        check = identity.check_identity_provider()
         assert check.ok or (check.cost and check.hint)
         return f"{'' if check.ok else 'lacks: '}{check.detail}"
 
@@ -373,7 +382,7 @@ def test_doctor_asks_for_the_programs_of_which_routers_are_made():
 
 
 def test_a_setting_of_a_mechanism_that_is_gone_is_accepted_and_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert host.retired_settings() is None
+    assert host.check_retired_settings() is None
     monkeypatch.setenv("DMS_STEP_LEASE_S", "3600")
-    check = host.retired_settings()
+    check = host.check_retired_settings()
     assert check is not None and "DMS_STEP_LEASE_S" in check.detail and not check.needed

@@ -10,10 +10,10 @@ import pytest
 
 from dmsweb.home import Home
 from dmsweb.launch.hosts import membership
-from dmsweb.launch.hosts.election import Election, Outcome
+from dmsweb.launch.hosts.election import Election, ElectionOutcome
 from dmsweb.launch.hosts.elector import Elector
 from dmsweb.launch.roles import WorkerRole
-from dmsweb.launch.supervisor import Asked, Supervisor
+from dmsweb.launch.supervisor import Supervisor, SupervisorOptions
 from node.hosts.rules.lease import read_boot_clock_s
 
 
@@ -22,10 +22,10 @@ def supervisor(tmp_path):
     """A supervisor that starts no process, and stops when it would wait."""
     (home := Home(tmp_path)).create()
     membership.write(home, membership.Membership())
-    found = Supervisor(home, Asked(joins=True), Mock())
+    found = Supervisor(home, SupervisorOptions(joins=True), Mock())
     found._election = election = Election(home, membership.Membership(), {})
     election.elector = Mock()
-    found._look_after, found._wait = Mock(), found._ask_to_stop
+    found._supervise_children, found._wait = Mock(), found._request_stop
     with found._wake_reader, found._wake_writer, election._reader, election._writer:
         yield found
 
@@ -36,8 +36,8 @@ def tell(supervisor, outcome):
 
 
 def test_a_host_that_hears_of_its_successor_after_its_role_has_ended_resigns(supervisor):
-    elector = tell(supervisor, Outcome(term=3, until_s=read_boot_clock_s() + 60, hands_over=True))
-    assert supervisor._next_role() is None
+    elector = tell(supervisor, ElectionOutcome(term=3, until_s=read_boot_clock_s() + 60, hands_over=True))
+    assert supervisor._wait_for_role() is None
     elector.terminate.assert_called_once()
 
 
@@ -45,6 +45,6 @@ def test_a_host_that_hears_of_its_successor_after_its_role_has_ended_resigns(sup
 def test_after_a_restore_only_a_worker_node_goes_on_without_a_lease(supervisor, peer_id):
     elector = Elector(Mock(), peer_id, "", "")
     elector._connection = Mock(execute=lambda _: Mock(fetchone=lambda: None))
-    tell(supervisor, elector.look())
-    assert isinstance(supervisor._next_role(), WorkerRole) is (not peer_id)
-    assert membership.file_of(supervisor.home).exists() is bool(peer_id)
+    tell(supervisor, elector.poll_lease())
+    assert isinstance(supervisor._wait_for_role(), WorkerRole) is (not peer_id)
+    assert membership.get_membership_path(supervisor.home).exists() is bool(peer_id)

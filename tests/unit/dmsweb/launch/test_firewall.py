@@ -8,7 +8,7 @@ from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
-from dmsweb.launch.doctor.firewall import proved
+from dmsweb.launch.doctor.firewall import check_firewall_status
 from node.actors import invocation
 from node.firewall.behaviors import ACCEPT, SET, STATUS
 from node.firewall.rules.egress import FirewallVerification
@@ -88,14 +88,14 @@ def test_changes_are_in_the_audit_log(people):
 
 def test_doctor_says_why_it_fails_and_what_it_does_not_cover(people):
     record_firewall_verification(people.node, FirewallVerification(True))
-    assert proved(ask(people, STATUS)).ok
+    assert check_firewall_status(ask(people, STATUS)).ok
     record_firewall_verification(people.node, FirewallVerification(True, uncovered=("ab" * 32,)))
-    assert proved(ask(people, STATUS)).detail == "it does not cover abababab"
+    assert check_firewall_status(ask(people, STATUS)).detail == "it does not cover abababab"
     record_firewall_verification(people.node, BROKEN)
-    check = proved(ask(people, STATUS))
+    check = check_firewall_status(ask(people, STATUS))
     assert (check.ok, check.detail) == (False, "the firewall does not hold: nft is missing")
     assert check.hint.startswith("apt install nftables; or accept the risk: ./dms firewall accept")
-    check = proved(ask(people, ACCEPT, GuestsReachEverything=True))
+    check = check_firewall_status(ask(people, ACCEPT, GuestsReachEverything=True))
     assert (check.ok, check.cost) == (False, "guests reach this machine and its network")
 
 

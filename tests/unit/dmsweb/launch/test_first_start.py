@@ -11,7 +11,7 @@ import tarfile
 import pytest
 
 from capabilities.rules.product import ROOT
-from dmsweb.launch import assets, broker, environment, optional
+from dmsweb.launch import assets, broker, environment, p2p_packages
 
 
 @pytest.fixture
@@ -27,12 +27,12 @@ def set_up(launcher, monkeypatch, tmp_path):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.setattr(broker, "_find_system_program", lambda: None)
-    monkeypatch.setattr(broker, "python_version", lambda _: (3, 13))
+    monkeypatch.setattr(broker, "get_venv_python_version", lambda _: (3, 13))
     monkeypatch.setattr("platform.machine", lambda: "x86_64")
     monkeypatch.setattr("platform.libc_ver", lambda: ("glibc", "2.36"))
-    monkeypatch.setattr(broker, "ensure", lambda *_: installed.append("valkey"))
-    monkeypatch.setattr(environment, "ensure", lambda *_: installed.append("base"))
-    monkeypatch.setattr(optional, "network_ensure", lambda *_, **__: installed.append("p2p"))
+    monkeypatch.setattr(broker, "ensure_requirements", lambda *_: installed.append("valkey"))
+    monkeypatch.setattr(environment, "ensure_requirements", lambda *_: installed.append("base"))
+    monkeypatch.setattr(p2p_packages, "ensure_installed", lambda *_, **__: installed.append("p2p"))
 
     def run(command):
         monkeypatch.setattr(sys, "argv", ["dms", *command.split()])
@@ -66,7 +66,7 @@ def test_redis_is_found_beside_the_base_python(monkeypatch, tmp_path):
     program.touch(0o755)
     monkeypatch.setenv("PATH", "/nowhere")
     monkeypatch.setattr(sys, "base_prefix", str(tmp_path))
-    assert broker.broker_program() == str(program)
+    assert broker.locate_broker_program() == str(program)
 
 
 def test_python_3_14_is_found(launcher, monkeypatch, tmp_path):
@@ -87,5 +87,5 @@ def test_only_used_files_of_verified_archives_are_extracted(monkeypatch, tmp_pat
     assert sorted(path.name for path in modules.rglob("*")) == ["lib", "used.js"]
 
     archive.write_bytes(b"changed")
-    with pytest.raises(environment.SetUpFault, match="does not match its hash"):
+    with pytest.raises(environment.SetupError, match="does not match its hash"):
         assets.fetch_libraries(lock, tmp_path, ["lib/*.js"])

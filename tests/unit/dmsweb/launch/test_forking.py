@@ -11,16 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.launch.processes.forking import Forkable
+from dmsweb.launch.processes.forking import ForkServerClient
 from tests.support.require import ROOT
 
 pytestmark = pytest.mark.slow
 
 LOADED = """
 import os, socket
-from dmsweb.launch.processes.forking import serve
+from dmsweb.launch.processes.forking import serve_fork_requests
 {before}
-serve(socket.socket(fileno=int(os.environ["DMS_FORK_FD"])))
+serve_fork_requests(socket.socket(fileno=int(os.environ["DMS_FORK_FD"])))
 """
 PROGRAM = """
 import json, os, sys
@@ -44,13 +44,13 @@ def forkable(tmp_path, request):
         process = subprocess.Popen(
             [sys.executable, "-c", code], env=environment, pass_fds=[theirs.fileno()], cwd=tmp_path
         )
-    found = Forkable(ours)
+    found = ForkServerClient(ours)
     yield found
     found.close()
     assert process.wait(60) == 0
 
 
-def started(forkable: Forkable, folder: Path):
+def started(forkable: ForkServerClient, folder: Path):
     reader, writer = os.pipe()
     os.write(writer, b"hello")
     os.close(writer)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dmsweb.launch.installer import options, settings_read, variables
+from dmsweb.launch.installer import build_uv_environment, build_uv_options, parse_pip_settings
 
 LISTING = """\
 :env:.extra-index-url='https://two.example/simple https://three.example/simple'
@@ -16,12 +16,12 @@ global.timeout=
 
 
 def test_the_settings_of_pip_are_passed_on(tmp_path):
-    settings = settings_read(LISTING.format(missing=tmp_path / "missing"))
+    settings = parse_pip_settings(LISTING.format(missing=tmp_path / "missing"))
 
-    assert list(options(settings)) == [
+    assert list(build_uv_options(settings)) == [
         *("--default-index", "https://one.example/simple"),
         *("--index", "https://two.example/simple", "--index", "https://three.example/simple"),
         *("--find-links", "/tmp"),
     ]
-    assert variables(settings) == {"SSL_CERT_FILE": "/etc/ssl/own.pem"}
-    assert list(options({"no-index": "true"})) == ["--no-index"]
+    assert build_uv_environment(settings) == {"SSL_CERT_FILE": "/etc/ssl/own.pem"}
+    assert list(build_uv_options({"no-index": "true"})) == ["--no-index"]

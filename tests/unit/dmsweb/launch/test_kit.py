@@ -7,16 +7,16 @@ import pytest
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.home import Home
 from dmsweb.launch.control import has_site
-from dmsweb.launch.hosts.kit import Kit, kit_unpack
-from dmsweb.launch.shared import Shared
+from dmsweb.launch.hosts.kit import HostKit, unpack_host_kit
+from dmsweb.launch.site_addresses import SharedAddresses
 
 
 def test_the_secret_that_a_home_had_before_is_kept(tmp_path):
     (home := Home(tmp_path)).create()
-    before, key = home.secret("site"), PrivateKey.generate().marshal().hex()
-    kit = Kit(key=key, files={"secrets/site": "new"}, settings={}, bind="", port=8765, broker_port=6379)
-    kit_unpack(home, kit, Shared("postgresql://127.0.0.1/dms", ""))
-    assert home.secret("site") == "new"
+    before, key = home.get_or_create_secret("site"), PrivateKey.generate().marshal().hex()
+    kit = HostKit(key=key, files={"secrets/site": "new"}, settings={}, bind="", port=8765, broker_port=6379)
+    unpack_host_kit(home, kit, SharedAddresses("postgresql://127.0.0.1/dms", ""))
+    assert home.get_or_create_secret("site") == "new"
     assert [path.read_text() for path in home.path("secrets").glob("site.before-*")] == [before]
 
 
@@ -24,7 +24,7 @@ def test_the_key_of_the_site_whose_host_a_home_was_is_kept(tmp_path):
     (home := Home(tmp_path)).create()
     keys = []
     for _ in range(2):
-        kit = Kit(
+        kit = HostKit(
             key=PrivateKey.generate().marshal().hex(),
             files={},
             settings={},
@@ -32,24 +32,24 @@ def test_the_key_of_the_site_whose_host_a_home_was_is_kept(tmp_path):
             port=8765,
             broker_port=6379,
         )
-        kit_unpack(home, kit, Shared("postgresql://127.0.0.1/dms", ""))
+        unpack_host_kit(home, kit, SharedAddresses("postgresql://127.0.0.1/dms", ""))
         keys.append(home.path("key", "dms.json").read_text())
     assert [path.read_text() for path in home.path("key").glob("dms.json.before-*")] == keys[:1]
 
 
 def test_a_kit_that_cannot_be_unpacked_leaves_the_former_key_in_its_place(tmp_path):
     (home := Home(tmp_path)).create()
-    key, site = PrivateKey.generate().marshal().hex(), Shared("postgresql://127.0.0.1/dms", "")
-    kit = Kit(key=key, files={}, settings={}, bind="", port=8765, broker_port=6379)
-    kit_unpack(home, kit, site)
+    key, site = PrivateKey.generate().marshal().hex(), SharedAddresses("postgresql://127.0.0.1/dms", "")
+    kit = HostKit(key=key, files={}, settings={}, bind="", port=8765, broker_port=6379)
+    unpack_host_kit(home, kit, site)
     before = home.path("key", "dms.json").read_text()
     with pytest.raises(ValueError, match="hexadecimal"):
-        kit_unpack(home, kit | {"key": "no key"}, site)
+        unpack_host_kit(home, kit | {"key": "no key"}, site)
     assert home.path("key", "dms.json").read_text() == before
 
 
 def test_a_site_on_postgresql_that_no_supervisor_has_started_is_known(tmp_path):
     (home := Home(tmp_path)).create()
     assert not has_site(home)
-    home.secret("cli-token")
+    home.get_or_create_secret("cli-token")
     assert has_site(home)

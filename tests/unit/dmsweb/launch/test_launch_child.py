@@ -9,19 +9,21 @@ from pathlib import Path
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from dmsweb.launch.processes.child import Child, Recipe
+from dmsweb.launch.processes.child import ProcessRecipe, SupervisedProcess
 from tests.support.services import wait_for
 
 pytestmark = pytest.mark.slow
 
 
-def child(tmp_path: Path, code: str, *, keys: bool = False) -> Child:
-    return Child(
-        Recipe("test", [sys.executable, "-c", code], {"MARK": "here"}, tmp_path / "log", wants_keys=keys)
+def child(tmp_path: Path, code: str, *, keys: bool = False) -> SupervisedProcess:
+    return SupervisedProcess(
+        ProcessRecipe(
+            "test", [sys.executable, "-c", code], {"MARK": "here"}, tmp_path / "log", wants_keys=keys
+        )
     )
 
 
-def died(process: Child, now: float) -> bool:
+def died(process: SupervisedProcess, now: float) -> bool:
     wait_for(lambda: process.poll(now), what="the death of the child")
     return process.state == "restarting"
 
@@ -60,8 +62,8 @@ def test_back_off_doubles_to_its_limit_and_health_resets_it(tmp_path: Path) -> N
         process.start(now, {})
         assert died(process, now + 1)
         waits.append(process.next_start_at - (now + 1))
-        assert not process.due(process.next_start_at - 0.01)
-        assert process.due(process.next_start_at)
+        assert not process.is_restart_due(process.next_start_at - 0.01)
+        assert process.is_restart_due(process.next_start_at)
         now = process.next_start_at
     assert waits == [0.5, 1, 2, 4, 8, 16, 30, 30]
     process.start(now, {})
@@ -86,9 +88,9 @@ def test_stopping_is_term_then_kill(tmp_path: Path) -> None:
     process.start(0, {})
     wait_for(lambda: (tmp_path / "log").read_text(), what="the child's word")
     process.terminate()
-    assert not process.gone()
+    assert not process.reap_if_exited()
     process.kill()
-    wait_for(process.gone, what="the end of the child")
+    wait_for(process.reap_if_exited, what="the end of the child")
     assert process.state == "stopped"
     assert process.document()["pid"] is None
 
@@ -103,4 +105,4 @@ def test_the_line_in_the_process_table(tmp_path: Path, name: str) -> None:
         assert os.getpgid(process.document()["pid"]) == process.pid
     finally:
         process.kill()
-        wait_for(process.gone)
+        wait_for(process.reap_if_exited)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.launch.environment import path_line
+from dmsweb.launch.environment import format_pth_line
 
 
 @pytest.mark.parametrize("locale", ["C", "C.UTF-8", "POSIX"])
@@ -20,7 +20,7 @@ def test_a_checkout_below_any_letters_is_found_under_any_locale(tmp_path: Path, 
     folder = tmp_path / "environment"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", str(folder)], check=True, timeout=120)
     (site,) = folder.glob("lib/python*/site-packages")
-    (site / "dmsweb.pth").write_text(path_line(checkout))
+    (site / "dmsweb.pth").write_text(format_pth_line(checkout))
     done = subprocess.run(
         [folder / "bin" / "python", "-P", "-c", "import found_there"],
         env={"PATH": os.environ["PATH"], "LC_ALL": locale},

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from dmsweb.launch import environment
-from dmsweb.launch.assets import listing, sprite
-from dmsweb.launch.bytecode import bytecode_ensure
-from dmsweb.launch.processes.logs import last_line, rotate
+from dmsweb.launch.assets import build_icon_sprite, hash_folder_contents
+from dmsweb.launch.bytecode import ensure_bytecode
+from dmsweb.launch.processes.logs import read_last_log_line, rotate_log
 from tests.support.site import ROOT
 
 SVG = '<svg\n  width="24"\n>\n  <path stroke="none" d="M0 0h24v24H0z" fill="none" />\n  <path d="M1 1" />\n</svg>\n'
@@ -23,26 +23,26 @@ def test_a_log_is_moved_when_it_is_large_and_the_writer_goes_on(tmp_path: Path) 
     log = tmp_path / "web.log"
     with log.open("ab", buffering=0) as writer:
         writer.write(b"a" * 100)
-        assert not rotate(log, 100)
+        assert not rotate_log(log, 100)
         writer.write(b"b\n")
-        assert rotate(log, 100)
+        assert rotate_log(log, 100)
         writer.write(b"later\n")
     assert log.read_text() == "later\n"
     assert log.with_name("web.log.1").read_text() == "a" * 100 + "b\n"
-    assert not rotate(tmp_path / "none.log", 1)
+    assert not rotate_log(tmp_path / "none.log", 1)
 
 
 def test_the_last_line_that_says_something(tmp_path: Path) -> None:
     log = tmp_path / "log"
-    assert last_line(log) == ""
+    assert read_last_log_line(log) == ""
     log.write_text("first\nValueError: bad\n\n")
-    assert last_line(log) == "ValueError: bad"
+    assert read_last_log_line(log) == "ValueError: bad"
 
 
 def test_the_sprite_has_a_symbol_for_each_icon(tmp_path: Path) -> None:
     for name in ("plus", "home"):
         (tmp_path / f"{name}.svg").write_text(SVG)
-    text = sprite(tmp_path, ["plus", "home", "plus"])
+    text = build_icon_sprite(tmp_path, ["plus", "home", "plus"])
     assert text.count("<symbol") == 2
     assert '<symbol id="home" viewBox="0 0 24 24"' in text
     assert '<path d="M1 1" /></symbol>' in text
@@ -51,7 +51,7 @@ def test_the_sprite_has_a_symbol_for_each_icon(tmp_path: Path) -> None:
 
 def test_an_icon_that_does_not_exist_is_named(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError, match="nothing.svg"):
-        sprite(tmp_path, ["nothing"])
+        build_icon_sprite(tmp_path, ["nothing"])
 
 
 def test_static_files_are_collected_anew_only_when_a_name_or_a_content_changed(tmp_path: Path) -> None:
@@ -61,9 +61,9 @@ def test_static_files_are_collected_anew_only_when_a_name_or_a_content_changed(t
         (folder / "css" / "site.css").write_text("a {}")
         os.utime(folder / "css" / "site.css", (when, when))
     (other / ".dms-lock").touch()
-    assert listing(one) == listing(other)
+    assert hash_folder_contents(one) == hash_folder_contents(other)
     (other / "css" / "site.css").write_text("b {}")
-    assert listing(one) != listing(other)
+    assert hash_folder_contents(one) != hash_folder_contents(other)
 
 
 @pytest.mark.parametrize("told_not_to", [True, False])
@@ -74,7 +74,7 @@ def test_the_sites_code_is_compiled_where_python_does_not_keep_what_it_compiles(
     (tmp_path / "node").mkdir()
     (tmp_path / "node" / "ports.py").write_text("FIRST = 1\n")
     (tmp_path / "node" / "broken.py").write_text("FIRST =\n")
-    bytecode_ensure(tmp_path)
+    ensure_bytecode(tmp_path)
     made = [path.name.partition(".")[0] for path in tmp_path.rglob("*.pyc")]
     assert made == (["ports"] if told_not_to else [])
 
@@ -91,20 +91,20 @@ def test_an_environment_is_brought_up_to_date_when_the_lock_changed(
     lock = tmp_path / "requirements.txt"
     for text in ("a==1", "a==1", "a==2"):
         lock.write_text(text)
-        environment.ensure(folder, tmp_path, "requirements.txt")
+        environment.ensure_requirements(folder, tmp_path, "requirements.txt")
     assert installed == ["a==1", "a==2"]
     (folder / "bin" / "python").unlink()
     made: list[Path] = []
-    monkeypatch.setattr(environment, "_create", made.append)
-    environment.ensure(folder, tmp_path, "requirements.txt")
+    monkeypatch.setattr(environment, "_create_venv", made.append)
+    environment.ensure_requirements(folder, tmp_path, "requirements.txt")
     assert made == [folder]
 
 
 def test_an_environment_that_cannot_be_written_is_one_sentence(tmp_path: Path) -> None:
     (tmp_path / "requirements.txt").write_text("a==1")
     (tmp_path / "file").write_text("")
-    with pytest.raises(environment.SetUpFault, match="cannot write .*file"):
-        environment.ensure(tmp_path / "file" / ".venv", tmp_path, "requirements.txt")
+    with pytest.raises(environment.SetupError, match="cannot write .*file"):
+        environment.ensure_requirements(tmp_path / "file" / ".venv", tmp_path, "requirements.txt")
 
 
 def test_an_old_python_is_told_so() -> None:

@@ -6,8 +6,8 @@ import socket
 
 import pytest
 
-from dmsweb.launch.listen import listening, reachable, site_url
-from dmsweb.launch.report import StartFault
+from dmsweb.launch.listen import build_local_site_url, open_listener, resolve_wildcard_address
+from dmsweb.launch.report import StartupError
 
 
 def test_a_taken_port_is_one_sentence() -> None:
@@ -15,22 +15,22 @@ def test_a_taken_port_is_one_sentence() -> None:
         other.bind(("127.0.0.1", 0))
         other.listen()
         port = other.getsockname()[1]
-        with pytest.raises(StartFault, match=f"port {port} on 127.0.0.1 is in use"):
-            listening("127.0.0.1", port)
+        with pytest.raises(StartupError, match=f"port {port} on 127.0.0.1 is in use"):
+            open_listener("127.0.0.1", port)
 
 
 def test_port_zero_takes_the_remembered_one_when_it_is_free() -> None:
-    with listening("127.0.0.1", 0) as first:
+    with open_listener("127.0.0.1", 0) as first:
         port = first.getsockname()[1]
-        with listening("127.0.0.1", 0, remembered=port) as second:
+        with open_listener("127.0.0.1", 0, remembered=port) as second:
             assert second.getsockname()[1] != port
-    with listening("127.0.0.1", 0, remembered=port) as third:
+    with open_listener("127.0.0.1", 0, remembered=port) as third:
         assert third.getsockname()[1] == port
 
 
 def test_an_address_of_another_machine_is_refused() -> None:
-    with pytest.raises(StartFault, match="not an address of this machine"):
-        listening("192.0.2.1", 0)
+    with pytest.raises(StartupError, match="not an address of this machine"):
+        open_listener("192.0.2.1", 0)
 
 
 @pytest.mark.parametrize(
@@ -43,5 +43,5 @@ def test_an_address_of_another_machine_is_refused() -> None:
     ],
 )
 def test_the_address_for_this_machine(bind: str, url: str, address: str) -> None:
-    assert site_url(bind, 80) == url
-    assert reachable(bind) == address
+    assert build_local_site_url(bind, 80) == url
+    assert resolve_wildcard_address(bind) == address

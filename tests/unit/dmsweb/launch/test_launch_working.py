@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.launch.control import Start
-from dmsweb.launch.processes.readiness import WINDOW_S, Working
+from dmsweb.launch.control import StartingSupervisor
+from dmsweb.launch.processes.readiness import WINDOW_S, ActivitySampler
 
 pytestmark = pytest.mark.slow
 
@@ -54,8 +54,8 @@ def test_work_that_another_process_does_for_it_counts(asking: int) -> None:
 
 
 def seen(*pids: int) -> bool:
-    working = Working()
-    return any(working.look(pids, now) for now in (0.0, WINDOW_S / 2, WINDOW_S))
+    working = ActivitySampler()
+    return any(working.sample(pids, now) for now in (0.0, WINDOW_S / 2, WINDOW_S))
 
 
 def test_whoever_has_work_to_do_gets_on_however_slowly(busy: int, waiting: int) -> None:
@@ -78,7 +78,7 @@ def reported(*lines: dict[str, object], pause_s: float) -> list[dict[str, object
     thread.start()
     process = subprocess.Popen(["true"])
     found = []
-    for document in Start(process, reader, Path("/logs")).reports(1.0):
+    for document in StartingSupervisor(process, reader, Path("/logs")).iter_reports(1.0):
         found.append(document)
         if "ready" in document or "fault" in document:
             break

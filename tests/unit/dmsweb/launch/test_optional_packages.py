@@ -8,9 +8,9 @@ import socket
 import pytest
 
 from dmsweb.home import Home
-from dmsweb.launch import optional
+from dmsweb.launch import p2p_packages
 from dmsweb.launch.doctor import network
-from dmsweb.launch.environment import SetUpFault
+from dmsweb.launch.environment import SetupError
 from dmsweb.launch.roles import SiteRole
 from node.peers.rules.hosting import P2P_VARIABLES
 from node.peers.services.host import request_p2p_host
@@ -24,80 +24,80 @@ def tries(monkeypatch):
     def ensure(folder, checkout, lock):
         seen.append(lock)
         if reasons:
-            raise SetUpFault(reasons[0])
+            raise SetupError(reasons[0])
         return True
 
     reasons = ["installing the packages failed:\n  no gmp.h"]
-    monkeypatch.setattr(optional, "ensure", ensure)
-    monkeypatch.setattr(optional, "_lacking", list)
-    monkeypatch.setattr(optional, "python_version", lambda _: (3, 13))
+    monkeypatch.setattr(p2p_packages, "ensure_requirements", ensure)
+    monkeypatch.setattr(p2p_packages, "_list_missing_build_tools", list)
+    monkeypatch.setattr(p2p_packages, "get_venv_python_version", lambda _: (3, 13))
     monkeypatch.setenv("DMS_P2P", "on")
     return seen, reasons
 
 
 @pytest.fixture
 def checkout(tmp_path):
-    (tmp_path / optional.LOCK).parent.mkdir()
-    (tmp_path / optional.LOCK).write_text("libp2p==0.8.1\n")
+    (tmp_path / p2p_packages.LOCK).parent.mkdir()
+    (tmp_path / p2p_packages.LOCK).write_text("libp2p==0.8.1\n")
     (tmp_path / ".venv").mkdir()
     return tmp_path
 
 
 def test_a_failure_is_kept_with_its_reason_and_not_repeated_at_each_start(tries, checkout, capsys):
     folder = checkout / ".venv"
-    assert "no gmp.h" in optional.network_ensure(folder, checkout)
+    assert "no gmp.h" in p2p_packages.ensure_installed(folder, checkout)
     assert "only HTTPS" in capsys.readouterr().err
-    assert "no gmp.h" in optional.network_ensure(folder, checkout)
+    assert "no gmp.h" in p2p_packages.ensure_installed(folder, checkout)
     assert (len(tries[0]), capsys.readouterr().err) == (1, "")
-    assert "no gmp.h" in optional.missing(checkout)
+    assert "no gmp.h" in p2p_packages.describe_why_missing(checkout)
 
 
 def test_it_is_tried_again_when_the_lock_or_what_compiling_takes_has_changed(tries, checkout, monkeypatch):
     folder = checkout / ".venv"
-    optional.network_ensure(folder, checkout)
-    (checkout / optional.LOCK).write_text("libp2p==0.8.2\n")
-    optional.network_ensure(folder, checkout)
-    monkeypatch.setattr(optional, "_lacking", lambda: ["gcc"])
-    optional.network_ensure(folder, checkout)
-    monkeypatch.setattr(optional, "_lacking", list)
+    p2p_packages.ensure_installed(folder, checkout)
+    (checkout / p2p_packages.LOCK).write_text("libp2p==0.8.2\n")
+    p2p_packages.ensure_installed(folder, checkout)
+    monkeypatch.setattr(p2p_packages, "_list_missing_build_tools", lambda: ["gcc"])
+    p2p_packages.ensure_installed(folder, checkout)
+    monkeypatch.setattr(p2p_packages, "_list_missing_build_tools", list)
     tries[1].clear()
-    assert optional.network_ensure(folder, checkout) == ""
+    assert p2p_packages.ensure_installed(folder, checkout) == ""
     assert len(tries[0]) == 3
-    assert not optional.failed_file(folder).exists()
+    assert not p2p_packages.get_failure_path(folder).exists()
 
 
 def test_what_failed_for_another_reason_is_tried_again_after_a_while(tries, checkout, monkeypatch):
     folder = checkout / ".venv"
     lacking = ["Python.h"]
-    monkeypatch.setattr(optional, "_lacking", lambda: lacking)
-    optional.network_ensure(folder, checkout)
-    os.utime(optional.failed_file(folder), (0, 0))
-    optional.network_ensure(folder, checkout)
+    monkeypatch.setattr(p2p_packages, "_list_missing_build_tools", lambda: lacking)
+    p2p_packages.ensure_installed(folder, checkout)
+    os.utime(p2p_packages.get_failure_path(folder), (0, 0))
+    p2p_packages.ensure_installed(folder, checkout)
     assert len(tries[0]) == 0
     lacking.clear()
     for _ in range(2):
-        optional.network_ensure(folder, checkout)
+        p2p_packages.ensure_installed(folder, checkout)
         assert len(tries[0]) == 1
-    os.utime(optional.failed_file(folder), (0, 0))
-    optional.network_ensure(folder, checkout, again=False)
+    os.utime(p2p_packages.get_failure_path(folder), (0, 0))
+    p2p_packages.ensure_installed(folder, checkout, again=False)
     assert len(tries[0]) == 1
     tries[1].clear()
-    assert optional.network_ensure(folder, checkout) == ""
+    assert p2p_packages.ensure_installed(folder, checkout) == ""
     assert len(tries[0]) == 2
 
 
 def test_nothing_is_installed_where_the_network_is_off(tries, checkout, monkeypatch):
     monkeypatch.setenv("DMS_P2P", "off")
-    assert optional.network_ensure(checkout / ".venv", checkout) == ""
+    assert p2p_packages.ensure_installed(checkout / ".venv", checkout) == ""
     assert tries[0] == []
-    assert "off" in network.packages().detail
+    assert "off" in network.check_libp2p_packages().detail
 
 
 def test_doctor_says_what_a_lack_costs_and_how_to_mend_it(tries, checkout, monkeypatch):
     monkeypatch.setattr(network, "ROOT", checkout)
-    assert network.packages().ok is False
-    optional.network_ensure(checkout / ".venv", checkout)
-    check = network.packages()
+    assert network.check_libp2p_packages().ok is False
+    p2p_packages.ensure_installed(checkout / ".venv", checkout)
+    check = network.check_libp2p_packages()
     assert "no gmp.h" in check.detail
     assert "only HTTPS" in check.cost
     assert "libgmp-dev" in check.hint
@@ -110,20 +110,20 @@ def test_doctor_says_what_a_lack_costs_and_how_to_mend_it(tries, checkout, monke
 def test_certain_failure_is_reported_once_without_an_attempt(
     tries, checkout, monkeypatch, capsys, version, reason, irrelevant
 ):
-    monkeypatch.setattr(optional, "python_version", lambda _: version)
-    monkeypatch.setattr(optional, "_lacking", lambda: ["gcc"])
+    monkeypatch.setattr(p2p_packages, "get_venv_python_version", lambda _: version)
+    monkeypatch.setattr(p2p_packages, "_list_missing_build_tools", lambda: ["gcc"])
     for _ in range(2):
-        assert reason in optional.network_ensure(checkout / ".venv", checkout)
+        assert reason in p2p_packages.ensure_installed(checkout / ".venv", checkout)
     (line,) = capsys.readouterr().err.splitlines()
     assert reason in line and "only HTTPS" in line and irrelevant not in line
     assert tries[0] == []
 
 
 def test_update_needs_no_compiler_once_fastecdsa_is_built(tries, checkout, monkeypatch):
-    monkeypatch.setattr(optional, "_lacking", lambda: ["gcc"])
+    monkeypatch.setattr(p2p_packages, "_list_missing_build_tools", lambda: ["gcc"])
     (checkout / ".venv/lib/python3.13/site-packages/fastecdsa").mkdir(parents=True)
     tries[1].clear()
-    assert optional.network_ensure(checkout / ".venv", checkout) == ""
+    assert p2p_packages.ensure_installed(checkout / ".venv", checkout) == ""
 
 
 @pytest.mark.parametrize("peer_comes_first", [False, True])
@@ -134,18 +134,18 @@ def test_running_site_uses_packages_that_are_installed_later(
         monkeypatch.delenv(name, raising=False)
     settings.DMS_HOME = home = Home(tmp_path)
     home.create()
-    monkeypatch.setattr(optional, "missing", lambda _: "not installed")
+    monkeypatch.setattr(p2p_packages, "describe_why_missing", lambda _: "not installed")
     role = SiteRole(home, "127.0.0.1", 0)
     with socket.socket() as listener:
-        role.recipes({}, {"node_id": "1", "knows_sites": False}, listener)
+        role.build_recipes({}, {"node_id": "1", "knows_sites": False}, listener)
     if peer_comes_first:
         request_p2p_host()
-    assert role.needed_now() is None
+    assert role.take_deferred_recipe() is None
     assert "not installed" in role.network_words
 
-    monkeypatch.setattr(optional, "missing", lambda _: "")
+    monkeypatch.setattr(p2p_packages, "describe_why_missing", lambda _: "")
     if not peer_comes_first:
-        assert role.needed_now() is None
+        assert role.take_deferred_recipe() is None
         request_p2p_host()
-    assert role.needed_now().name == "network"
+    assert role.take_deferred_recipe().name == "network"
     assert role.network_words == ""

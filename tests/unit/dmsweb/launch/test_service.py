@@ -28,7 +28,7 @@ def test_two_checkouts_of_a_commit_are_one_build(tmp_path):
     def build(paths, *left_over):
         (manifest := tmp_path / "manifest").write_text(json.dumps({"paths": paths}))
         names = ("staticfiles.json", *left_over)
-        return release._digest({f"dmsweb/_rooms/staticfiles/{name}": manifest for name in names})
+        return release._compute_build_hash({f"dmsweb/_rooms/staticfiles/{name}": manifest for name in names})
 
     first = build({"a.js": "a.1.js", "b.js": "b.1.js"})
     assert build({"b.js": "b.1.js", "a.js": "a.1.js"}, "a.0.js") == first
@@ -50,7 +50,7 @@ def test_two_checkouts_of_a_commit_are_one_build(tmp_path):
 )
 def test_only_the_database_that_install_made_is_its_own(address, rest, own):
     settings = {"DATABASE_URL": f"postgresql://dms:{rest}", "DMS_BROKER_LISTEN": f"{address}:6379"}
-    assert postgresql.is_own(settings) is own
+    assert postgresql.is_managed_database(settings) is own
 
 
 @pytest.mark.parametrize("reached", [False, True])
@@ -60,19 +60,19 @@ def test_a_failed_first_installation_keeps_only_a_database_that_it_has_reached(h
             home.path("db", "postgresql").touch()
         raise OSError("it does not start")
 
-    unit = Mock(running=lambda: False, environment=dict, text=lambda *_: "", start=start)
+    unit = Mock(is_running=lambda: False, read_environment=dict, render_unit=lambda *_: "", start=start)
     monkeypatch.setattr(change, "unit", unit)
-    monkeypatch.setattr(release, "switch", Mock())
-    monkeypatch.setattr(places, "settings_write", lambda _: places.SETTINGS.write_text("DATABASE_URL=given"))
+    monkeypatch.setattr(release, "activate", Mock())
+    monkeypatch.setattr(places, "write_settings", lambda _: places.SETTINGS.write_text("DATABASE_URL=given"))
     with pytest.raises(OSError, match="does not start"):
-        change.apply(change.Wanted(home.root, ["up"], "site", {"DATABASE_URL": "given"}), print)
-    assert ("DATABASE_URL" in places.settings()) is reached
+        change.apply(change.DesiredService(home.root, ["up"], "site", {"DATABASE_URL": "given"}), print)
+    assert ("DATABASE_URL" in places.read_settings()) is reached
 
 
 def test_a_site_with_postgresql_joins_no_other(home):
     home.path("run", "last.json").write_text('{"port": 8765}')
     with pytest.raises(Refusal, match="has the data of a site"):
-        installation._worker(installation.Options(link="a link"), home.root, print)
+        installation._install_worker_node(installation.InstallOptions(link="a link"), home.root, print)
 
 
 @pytest.mark.parametrize(("code", "stays"), [("own_site", True), ("last_host", False)])
@@ -80,8 +80,8 @@ def test_the_first_host_must_leave_before_its_removal_unless_it_is_the_last(home
     membership.write(home, membership.Membership("peer"))
     places.UNIT.touch()
     refused = Mock(returncode=1, stdout=json.dumps(Refusal(code, "it leads").to_problem()))
-    monkeypatch.setattr(places, "as_user", lambda *_: refused)
-    monkeypatch.setattr(installation, "_check", Mock())
+    monkeypatch.setattr(places, "run_as_service_user", lambda *_: refused)
+    monkeypatch.setattr(installation, "_require_root_and_systemd", Mock())
     monkeypatch.setattr(installation, "unit", Mock())
     with suppress(Refusal):
         installation.uninstall(print, purge=False)

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from dmsweb.home import Home
-from dmsweb.launch import shared
-from dmsweb.launch.broker import broker_command, broker_url
-from dmsweb.launch.shared import Shared
-from dmsweb.settings import _databases
+from dmsweb.launch import site_addresses
+from dmsweb.launch.broker import build_broker_command, build_embedded_broker_url
+from dmsweb.launch.site_addresses import SharedAddresses
+from dmsweb.settings import _build_databases
 
 DATABASE = "postgresql://dms:pw@10.0.0.5:5432/dms"
 REDIS = "redis://:pw@10.0.0.5:6379/0"
@@ -32,7 +32,7 @@ REDIS = "redis://:pw@10.0.0.5:6379/0"
     ],
 )
 def test_what_another_machine_could_not_use_is_said(database: str, broker: str, said: list[str]) -> None:
-    faults = Shared(database, broker).faults()
+    faults = SharedAddresses(database, broker).list_problems()
     assert len(faults) == len(said)
     for (fault, hint), words in zip(faults, said, strict=True):
         assert words in fault
@@ -40,25 +40,29 @@ def test_what_another_machine_could_not_use_is_said(database: str, broker: str, 
 
 
 def test_a_loopback_is_told_from_another_machine() -> None:
-    assert Shared("postgresql://u:p@localhost/x", "redis://:p@127.0.0.1/0").loopback() == [
+    assert SharedAddresses(
+        "postgresql://u:p@localhost/x", "redis://:p@127.0.0.1/0"
+    ).list_loopback_variables() == [
         "DATABASE_URL",
         "REDIS_URL",
     ]
-    assert Shared("postgresql://u:p@db.localhost/x", REDIS).loopback() == ["DATABASE_URL"]
-    assert Shared(DATABASE, REDIS).loopback() == []
+    assert SharedAddresses("postgresql://u:p@db.localhost/x", REDIS).list_loopback_variables() == [
+        "DATABASE_URL"
+    ]
+    assert SharedAddresses(DATABASE, REDIS).list_loopback_variables() == []
 
 
 def test_what_a_machine_was_given_is_for_its_owner_alone(tmp_path: Path) -> None:
     home = Home(tmp_path / "home")
     home.create()
-    assert shared.kept(home) is None
-    given = Shared(DATABASE, REDIS, "did:key:zHost")
-    shared.keep(home, Shared("old", "old"))
-    shared.keep(home, given)
-    assert shared.kept(home) == given
+    assert site_addresses.load_addresses(home) is None
+    given = SharedAddresses(DATABASE, REDIS, "did:key:zHost")
+    site_addresses.save_addresses(home, SharedAddresses("old", "old"))
+    site_addresses.save_addresses(home, given)
+    assert site_addresses.load_addresses(home) == given
     assert stat.S_IMODE((home.root / "secrets" / "worker.json").stat().st_mode) == 0o600
-    shared.forget(home)
-    assert shared.kept(home) is None
+    site_addresses.delete_addresses(home)
+    assert site_addresses.load_addresses(home) is None
 
 
 def test_an_embedded_broker_that_listens_has_a_password_that_no_argument_shows(
@@ -66,18 +70,18 @@ def test_an_embedded_broker_that_listens_has_a_password_that_no_argument_shows(
 ) -> None:
     home = Home(tmp_path / "home")
     home.create()
-    assert broker_url(home).startswith("unix://")
+    assert build_embedded_broker_url(home).startswith("unix://")
     monkeypatch.setenv("DMS_BROKER_LISTEN", "0.0.0.0:7001")
-    url = broker_url(home)
-    password = home.secret("broker")
+    url = build_embedded_broker_url(home)
+    password = home.get_or_create_secret("broker")
     assert url == f"redis://:{password}@127.0.0.1:7001/0"
-    command = broker_command("redis-server", home, 1 << 20)
+    command = build_broker_command("redis-server", home, 1 << 20)
     assert password not in " ".join(command)
     assert Path(command[1]).read_text() == f"requirepass {password}\n"
     assert stat.S_IMODE(Path(command[1]).stat().st_mode) == 0o600
     monkeypatch.setenv("DMS_BROKER_LISTEN", "7001")
     with pytest.raises(ValueError, match="ADDRESS:PORT"):
-        broker_url(home)
+        build_embedded_broker_url(home)
 
 
 def test_what_libpq_is_to_know_stands_in_the_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -93,9 +97,9 @@ def test_what_libpq_is_to_know_stands_in_the_address(tmp_path: Path, monkeypatch
     monkeypatch.setenv(
         "DATABASE_URL", f"{DATABASE}?sslmode=verify-full&sslrootcert=/etc/db.pem&connect_timeout=3"
     )
-    options = _databases()["default"]["OPTIONS"]
+    options = _build_databases()["default"]["OPTIONS"]
     assert (options["sslmode"], options["sslrootcert"]) == ("verify-full", "/etc/db.pem")
     assert options["connect_timeout"] == "3"
     assert set(options) == {"sslmode", "sslrootcert", *silent}
     monkeypatch.setenv("DATABASE_URL", DATABASE)
-    assert set(_databases()["default"]["OPTIONS"]) == silent
+    assert set(_build_databases()["default"]["OPTIONS"]) == silent

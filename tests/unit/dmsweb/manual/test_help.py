@@ -10,27 +10,29 @@ from urllib.parse import urlsplit
 import pytest
 from django.urls import resolve
 
-from dmsweb.manual.contents import CONTENTS, MOVED, attachments, chapters, sources
-from dmsweb.manual.pages import page_of, parse
-from dmsweb.manual.search import search
+from dmsweb.manual.contents import CONTENTS, MOVED, load_chapters, map_attachments, map_page_sources
+from dmsweb.manual.pages import load_manual_page, parse_manual_page
+from dmsweb.manual.search import search_manual
 from tests.support.require import ROOT
 from tests.unit.dmsweb.conftest import People
 
 
 def test_the_contents_list_every_page_once() -> None:
-    listed = [entry.name for chapter in chapters() for entry in chapter.entries]
-    assert sorted([CONTENTS, *listed]) == sorted(sources())
+    listed = [entry.name for chapter in load_chapters() for entry in chapter.entries]
+    assert sorted([CONTENTS, *listed]) == sorted(map_page_sources())
 
 
 def test_every_link_and_picture_in_help_leads_somewhere() -> None:
-    for name in sources():
-        for address in re.findall(r'<(?:a href|img src)="([^"]*)"', page_of(name).html):
+    for name in map_page_sources():
+        for address in re.findall(r'<(?:a href|img src)="([^"]*)"', load_manual_page(name).html):
             parts = urlsplit(address)
             if parts.scheme:
                 continue
             target = name if address.startswith("#") else resolve(parts.path).kwargs["name"]
-            if target not in attachments():
-                assert parts.fragment in {"", *(one.anchor for one in page_of(target).sections)}, address
+            if target not in map_attachments():
+                assert parts.fragment in {"", *(one.anchor for one in load_manual_page(target).sections)}, (
+                    address
+                )
 
 
 def test_a_person_gets_from_the_contents_to_a_page_and_its_picture(people: People) -> None:
@@ -46,7 +48,7 @@ def test_a_person_gets_from_the_contents_to_a_page_and_its_picture(people: Peopl
 
 def test_the_address_of_a_page_that_has_gone_leads_on(people: People) -> None:
     bob = people.client("bob")
-    assert MOVED.keys().isdisjoint(sources())
+    assert MOVED.keys().isdisjoint(map_page_sources())
     for former, present in MOVED.items():
         answer = bob.get(f"/help/{former}/", follow=True)
         assert (answer.redirect_chain, answer.status_code) == ([(f"/help/{present}/", 301)], 200)
@@ -67,23 +69,25 @@ def test_the_search_leads_to_the_section_and_marks_the_word(people: People) -> N
 
 
 def test_a_word_in_a_heading_counts_more_than_many_in_a_text() -> None:
-    page = parse("one", "# One\n\n" + "drain " * 50 + "\n\n## Drain\n\nIt stops.\n\n## Other\n\nNothing.")
-    assert [hit.section.anchor for hit in search([page], "drain")] == ["drain", "one"]
-    assert search([page], "drain nothing") == []
+    page = parse_manual_page(
+        "one", "# One\n\n" + "drain " * 50 + "\n\n## Drain\n\nIt stops.\n\n## Other\n\nNothing."
+    )
+    assert [hit.section.anchor for hit in search_manual([page], "drain")] == ["drain", "one"]
+    assert search_manual([page], "drain nothing") == []
 
 
 def test_any_piece_of_a_section_finds_that_section() -> None:
-    chance, page = random.Random(36), page_of("ensembles")
+    chance, page = random.Random(36), load_manual_page("ensembles")
     for _ in range(100):
         section = chance.choice([one for one in page.sections if len(one.text) > 40])
         start = chance.randrange(len(section.text) - 20)
         piece = section.text[start : start + chance.randint(3, 20)]
-        (hit,) = (hit for hit in search([page], piece) if hit.section is section)
+        (hit,) = (hit for hit in search_manual([page], piece) if hit.section is section)
         assert "".join(hit.excerpt).strip("… ") in section.text, piece
 
 
 def test_markup_in_a_page_stays_text_and_a_file_of_the_source_is_named() -> None:
-    page = parse(
+    page = parse_manual_page(
         "one", "# A\n\n<script>x</script> [it](../deploy/Caddyfile)\n\n| a |\n|--:|\n| b |\n\n## A\n"
     )
     assert "<script>" not in page.html

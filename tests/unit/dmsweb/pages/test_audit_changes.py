@@ -22,7 +22,7 @@ from capabilities.token.rules.tokens import TokenList, issue_token
 from deployments.models import Deployment
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.cli.main import run
-from dmsweb.pages.sentences import Span, sentence
+from dmsweb.pages.sentences import Span, build_audit_sentence
 from node.actors.invocation import invoke
 from node.actors.registry import REGISTRY
 from node.models import Node
@@ -396,7 +396,7 @@ def test_every_behavior_that_changes_something_has_a_sentence():
     ],
 )
 def test_entries_are_sentences(path, outcome, request_, said):
-    parts = sentence(path, request_, outcome, lambda kind, value: Span(value, f"/{kind}/"))
+    parts = build_audit_sentence(path, request_, outcome, lambda kind, value: Span(value, f"/{kind}/"))
     assert "".join(part.text for part in parts) == said
 
 

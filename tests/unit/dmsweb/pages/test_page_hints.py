@@ -10,10 +10,10 @@ from django.template import Context, Template
 from django.urls import reverse
 
 from deployments.placement.bids.services.rounds import REQUEST
-from dmsweb.accounts.roles import role_assign
-from dmsweb.pages.wording.rules.commands import PAGES, Command, pieces
-from dmsweb.pages.wording.rules.terms import with_capital, without_groups
-from dmsweb.pages.wording.shown import as_text, with_links
+from dmsweb.accounts.roles import assign_role
+from dmsweb.pages.wording.rendering import render_hint_html, render_hint_text
+from dmsweb.pages.wording.rules.commands import PAGES, HintCommand, split_hint_commands
+from dmsweb.pages.wording.rules.terms import capitalize_unless_name, strip_group_prefixes
 from tests.unit.dmsweb.test_hints import HOLE, ROOMS, fault, said
 
 pytestmark = pytest.mark.slow
@@ -40,7 +40,7 @@ def anything(path: str, deployment: str) -> bool:
     ],
 )  # fmt: skip
 def test_a_command_in_a_hint_becomes_a_link(hint: str, shown: str) -> None:
-    assert with_links(hint, anything) == shown
+    assert render_hint_html(hint, anything) == shown
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_a_command_in_a_hint_becomes_a_link(hint: str, shown: str) -> None:
     ],
 )
 def test_a_line_has_the_terms_of_the_pages(line: str, shown: str) -> None:
-    assert as_text(line) == shown
+    assert render_hint_text(line) == shown
 
 
 @pytest.mark.parametrize(
@@ -82,21 +82,25 @@ def test_a_line_has_the_terms_of_the_pages(line: str, shown: str) -> None:
     ],
 )
 def test_names_keys_and_quotations_stay(line: str) -> None:
-    assert as_text(line) == line
+    assert render_hint_text(line) == line
 
 
 @pytest.mark.django_db
 def test_a_did_becomes_its_name(people) -> None:
-    assert as_text(f"committed for {people.identity('bob').did}") == "room is reserved for bob"
+    assert render_hint_text(f"committed for {people.identity('bob').did}") == "room is reserved for bob"
 
 
 def test_every_command_in_a_hint_of_the_site_has_a_page_or_is_known_to_need_a_terminal() -> None:
     hints = [text for path, text in said() if path.startswith(ROOMS[:3]) and re.search(r"\./dms [a-z]", text)]
     assert len(hints) > 100
-    commands = {one.text for text in hints for one in pieces(text) if isinstance(one, Command)}
+    commands = {
+        one.text for text in hints for one in split_hint_commands(text) if isinstance(one, HintCommand)
+    }
     verbs = {text.split()[1].removesuffix(HOLE) for text in commands} - {""}
     assert verbs - {name.split()[0] for name in PAGES} == set()
-    left = [one for text in hints for one in pieces(text) if isinstance(one, str) and "./dms" in one]
+    left = [
+        one for text in hints for one in split_hint_commands(text) if isinstance(one, str) and "./dms" in one
+    ]
     assert left == []
 
 
@@ -110,7 +114,7 @@ def test_every_page_of_a_command_exists_and_so_does_the_command() -> None:
 @pytest.mark.django_db
 def test_a_hint_links_only_to_pages_that_the_reader_may_open(people) -> None:
     deployment = people.deploy(status="Running")
-    role_assign(people.bob, "viewer")
+    assign_role(people.bob, "viewer")
     client, template = people.client("bob"), Template("{% load dms %}{% hint text %}")
     closed = set()
     for page, verb in {page: verb for verb, page in PAGES.items() if page}.items():
@@ -127,17 +131,17 @@ def test_a_hint_links_only_to_pages_that_the_reader_may_open(people) -> None:
     "line", ["web started", "bob may not stop it", "start failed with exit code 1", "a-1 started", "dms up"]
 )
 def test_a_name_at_the_beginning_of_a_sentence_gets_no_capital(line: str) -> None:
-    assert with_capital(line) == line
+    assert capitalize_unless_name(line) == line
 
 
 def test_an_ordinary_first_word_gets_a_capital() -> None:
     for line in ("No machine fits: cpu", "Everything has started", "Ask its owner", "Waiting: 1 core"):
-        assert with_capital(line.lower()) == line
+        assert capitalize_unless_name(line.lower()) == line
 
 
 def test_only_the_group_of_a_service_is_left_out() -> None:
     line = "j.doe ran it in {}web: {}db. See node1.example.org and lab/node1.img"
-    assert without_groups(line.format("node1.", "node1."), {"node1"}) == line.format("", "")
+    assert strip_group_prefixes(line.format("node1.", "node1."), {"node1"}) == line.format("", "")
 
 
 def test_no_hint_loses_text_or_gains_markup() -> None:
@@ -161,6 +165,6 @@ def test_no_hint_loses_text_or_gains_markup() -> None:
     for seed in range(500):
         chance = random.Random(seed)
         hint = " ".join(chance.choices(words, k=chance.randrange(12)))
-        joined = "".join(one if isinstance(one, str) else one.text for one in pieces(hint))
+        joined = "".join(one if isinstance(one, str) else one.text for one in split_hint_commands(hint))
         assert joined.replace("`", "") == hint.replace("`", ""), seed
-        assert "<b>" not in with_links(hint, anything), seed
+        assert "<b>" not in render_hint_html(hint, anything), seed

@@ -7,9 +7,9 @@ from django.test import Client
 
 from capabilities.models import AuditEntry, Token
 from deployments.models import Deployment
-from dmsweb.accounts.roles import role_assign, role_set
-from dmsweb.accounts.services import login_link_create
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.roles import assign_role, save_role
+from dmsweb.accounts.services import create_login_link
+from dmsweb.accounts.token.services import create_api_token
 
 pytestmark = pytest.mark.slow
 
@@ -107,8 +107,8 @@ def test_deploying_is_offered_only_with_the_capability(people):
 
 def test_looking_at_deployments_takes_what_rest_asks_for(people):
     deployment = people.deploy("bob")
-    role_set("machines", ["/dms/node/hardware"])
-    role_assign(people.bob, "machines")
+    save_role("machines", ["/dms/node/hardware"])
+    assign_role(people.bob, "machines")
     client = people.client("bob")
     pages = {
         "/deployments/": b"/dms/node/deployment/list",
@@ -124,7 +124,7 @@ def test_looking_at_deployments_takes_what_rest_asks_for(people):
     assert overview.status_code == 200
     assert b"of-bob" not in overview.content
     assert b'href="/deployments/"' not in overview.content
-    role_set("machines", ["/dms/node/deployment/info"])
+    save_role("machines", ["/dms/node/deployment/info"])
     page = client.get(f"/deployments/{deployment.pk}/")
     assert page.status_code == 200
     assert b"/usage/" not in page.content and b"stats." not in page.content
@@ -159,7 +159,7 @@ def test_login_with_a_password(people):
 
 
 def test_a_login_link_works_once_and_only_on_the_button(people):
-    path = login_link_create(people.bob)
+    path = create_login_link(people.bob)
     assert Client().get(path).status_code == 200
     client = Client()
     assert client.post(path)["Location"] == "/"
@@ -186,7 +186,7 @@ def test_a_token_is_shown_once_and_revoked_by_its_owner_only(people):
 
 
 def test_the_empty_token_page_teaches(people):
-    token_create(people.alice, "other")
+    create_api_token(people.alice, "other")
     assert b"No token yet" in people.client("bob").get("/account/tokens/").content
 
 

@@ -18,8 +18,8 @@ from capabilities.models import AuditEntry, Role, Token
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, QueueGroup
 from dmsweb.accounts.models import ApiToken
-from dmsweb.accounts.services import login_link_create
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.services import create_login_link
+from dmsweb.accounts.token.services import create_api_token
 from node.models import Node, Reservation, Volume
 from tests.unit.deployments import world
 from tests.unit.deployments.world import GIB
@@ -56,7 +56,7 @@ def test_nothing_by_which_people_log_in_is_changed_in_the_admin(people):
     assert {EmailAddress, SocialAccount, Authenticator, UserSession} <= set(others)
     assert all(isinstance(shown, ReadOnlyAdmin) for shown in others.values())
     client, bob = people.client("alice"), people.bob
-    client.post(login_link_create(people.alice))
+    client.post(create_login_link(people.alice))
     secret = Authenticator.objects.create(user=bob, type="totp", data={"secret": "hidden-from-all"})
     token = SocialToken.objects.create(
         account=SocialAccount.objects.create(user=bob, provider="oidc", uid="1"), token="hidden-from-all"
@@ -158,7 +158,7 @@ def test_a_volume_is_deleted_with_its_files(people):
 
 
 def test_a_token_is_revoked(people):
-    token_create(people.bob, "laptop")
+    create_api_token(people.bob, "laptop")
     row = ApiToken.objects.get()
     data = {"action": "revoke", "_selected_action": [row.pk]}
     people.client("alice").post(reverse("admin:accounts_apitoken_changelist"), data)

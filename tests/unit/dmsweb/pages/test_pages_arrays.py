@@ -18,7 +18,7 @@ from bench.array import LISTS
 from bench.crowd import add, add_array
 from deployments.models import Allocation, Array, Deployment
 from deployments.pages.arrays.lines import ArrayLine
-from dmsweb.sockets.live import allowed_groups
+from dmsweb.sockets.live import filter_allowed_groups
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -196,7 +196,9 @@ def test_the_archive_has_the_logs_and_the_harmless_results_of_each_ended_task(pe
 
 def test_only_those_who_see_an_array_hear_of_its_changes(people):
     group = f"array.{batch_of(people).key}"
-    heard = {name: allowed_groups(people.identity(name), [group]) for name in ("alice", "bob", "charlie")}
+    heard = {
+        name: filter_allowed_groups(people.identity(name), [group]) for name in ("alice", "bob", "charlie")
+    }
     assert heard == {"alice": [group], "bob": [group], "charlie": []}
 
 

@@ -19,8 +19,8 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import delegate_capabilities, grant_capabilities, revoke_issued_token
 from capabilities.token.rules.tokens import TokenList, issue_token
 from capabilities.token.services import renew_grant
-from dmsweb.accounts.roles import role_assign, role_set
-from dmsweb.pages.rules import LONGEST_S, WIDTH, place
+from dmsweb.accounts.roles import assign_role, save_role
+from dmsweb.pages.rules import LONGEST_S, WIDTH, compute_lifetime_position
 from node.actors.invocation import invoke
 
 pytestmark = pytest.mark.slow
@@ -101,7 +101,7 @@ def test_revoking_and_renewing_by_a_click(people, handed_on):
 def test_what_a_role_or_a_link_gives_is_not_renewed_by_hand(people):
     bob = people.identity("bob")
     former = Token.objects.get(holding__identity=bob)
-    role_assign(people.bob, "operator")
+    assign_role(people.bob, "operator")
     grant_capabilities(people.node.identity, bob.did, [PATH], DAY, action="invoke")
     link, client = Token.objects.latest("pk"), people.client("alice")
     page = text(client.get(URL))
@@ -138,8 +138,8 @@ def test_granting_by_name_shows_the_token_and_a_refusal_keeps_what_was_written(p
 
 
 def test_a_person_delegates_no_more_than_they_hold(people):
-    role_set("lead", ["/dms/cap/delegate", "/dms/cap/check", "/dms/node/deployment"])
-    role_assign(people.bob, "lead")
+    save_role("lead", ["/dms/cap/delegate", "/dms/cap/check", "/dms/node/deployment"])
+    assign_role(people.bob, "lead")
     client = people.client("bob")
     assert "Delegate" in text(client.get(URL))
     form = {
@@ -306,10 +306,10 @@ def test_reading_the_page_costs_the_same_for_one_token_and_for_many(people, djan
 
 @given(st.floats(-1e9, 1e12), st.floats(-1e9, 1e12))
 def test_what_lasts_longer_has_the_longer_bar(one, other):
-    assert 0 <= place(one) <= WIDTH
+    assert 0 <= compute_lifetime_position(one) <= WIDTH
     if one <= other:
-        assert place(one) <= place(other)
-    assert place(LONGEST_S) == WIDTH
+        assert compute_lifetime_position(one) <= compute_lifetime_position(other)
+    assert compute_lifetime_position(LONGEST_S) == WIDTH
 
 
 def test_the_key_of_an_invitation_is_named(people, monkeypatch: pytest.MonkeyPatch):

@@ -9,7 +9,7 @@ from django.test import Client
 from django.urls import get_resolver
 
 from deployments.models import Deployment
-from dmsweb.accounts.roles import role_assign, role_set
+from dmsweb.accounts.roles import assign_role, save_role
 from dmsweb.middleware import SecurityPolicyMiddleware
 from dmsweb.pages.search import SHOWN
 
@@ -59,8 +59,8 @@ def test_pages_one_level_down_show_only_below_the_open_entry(people):
 
 @pytest.mark.parametrize("role", ["viewer", "narrow"])
 def test_every_page_of_the_navigation_opens(people, role):
-    role_set("narrow", ["/dms/node/deployment/list"])
-    role_assign(people.bob, role)
+    save_role("narrow", ["/dms/node/deployment/list"])
+    assign_role(people.bob, role)
     client = people.client("bob")
     pages = client.get("/").context["navigation"].pages
     assert len(pages) > 3
@@ -72,8 +72,8 @@ def test_search_finds_only_what_the_person_may_see(people):
     assert hits(people.client("bob"), "BOB") == {"Deployments": ["of-bob"]}
     assert hits(people.client("alice"), "bob") == {"Deployments": ["of-bob"], "People": ["bob"]}
     assert hits(people.client("charlie"), "bob") == {}
-    role_set("machines", ["/dms/node/hardware"])
-    role_assign(people.bob, "machines")
+    save_role("machines", ["/dms/node/hardware"])
+    assign_role(people.bob, "machines")
     assert hits(people.client("bob"), "bob") == {}
 
 

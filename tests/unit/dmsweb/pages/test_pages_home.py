@@ -8,7 +8,7 @@ import pytest
 from django.utils.html import strip_tags
 
 from deployments.models import DeploymentEvent
-from dmsweb.accounts.roles import role_assign
+from dmsweb.accounts.roles import assign_role
 from dmsweb.pages.views import SHOWN
 from tests.support.rows import instance_row
 
@@ -36,7 +36,7 @@ def test_a_list_has_at_most_one_primary_action(people, path):
 
 @pytest.mark.parametrize("path", LISTS)
 def test_an_empty_list_offers_no_deployment_to_a_viewer(people, path):
-    role_assign(people.bob, "viewer")
+    assign_role(people.bob, "viewer")
     page = people.client("bob").get(path).text
     assert "share with you appear here" in page
     assert "/deployments/new/" not in page

@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
 from capabilities.services import grant_capabilities
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.token.services import create_api_token
 from node.machine.services.hardware import record_external_containers
 from node.models import (
     ForeignContainer,
@@ -250,6 +250,6 @@ def test_all_capabilities_of_the_node_do_not_suffice_to_invite_a_machine(people,
         "the command line's": (people.alice, (), 200),
     }
     for name, (user, capabilities, status) in tokens.items():
-        bearer = {"authorization": f"Bearer {token_create(user, name, capabilities=capabilities)}"}
+        bearer = {"authorization": f"Bearer {create_api_token(user, name, capabilities=capabilities)}"}
         answer = Client(headers=bearer).post("/api/v1/dms/node/workers/invite", {}, "application/json")
         assert answer.status_code == status, name

@@ -7,8 +7,8 @@ import pytest
 from capabilities.people.models import Membership, Organisation, Team, TeamMembership
 from deployments.placement.quota.services import set_quota
 from dmsweb.accounts.models import User
-from dmsweb.accounts.roles import role_assign, role_get, role_of, role_set
-from dmsweb.accounts.services import users
+from dmsweb.accounts.roles import assign_role, get_role, get_role_name, save_role
+from dmsweb.accounts.services import list_accounts
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +28,7 @@ def test_the_page_is_for_who_may_see_accounts(people):
 def test_limits_are_said_in_words(people):
     set_quota(None, {"gpus": 1, "deployments": 3})
     set_quota(people.identity("bob"), {"cpu_centicores": 400, "gpus": -1})
-    bob = next(row for row in users() if row["name"] == "bob")
+    bob = next(row for row in list_accounts() if row["name"] == "bob")
     assert (bob["limits"], bob["last_login"]) == (["3 deployments", "4 cores"], None)
     assert b"3 deployments, 4 cores" in people.client("alice").get("/people/").content
 
@@ -38,15 +38,15 @@ def test_an_account_names_its_teams_or_else_its_organisation(people):
     vision = Team.objects.create(organisation=lab, name="vision")
     for name in ("alice", "bob"):
         Membership.objects.create(organisation=lab, identity=people.identity(name))
-    TeamMembership.objects.create(team=vision, identity=people.identity("bob"), role=role_get("viewer"))
-    teams = {row["name"]: row["teams"] for row in users()}
+    TeamMembership.objects.create(team=vision, identity=people.identity("bob"), role=get_role("viewer"))
+    teams = {row["name"]: row["teams"] for row in list_accounts()}
     assert (teams["alice"], teams["bob"], teams["charlie"]) == (["lab"], ["lab/vision"], [])
 
 
 def test_a_form_gives_a_role_and_says_why_not(people):
     client = people.client("alice")
     client.post("/people/do/", {"do": "/dms/user/role", "name": "bob", "role": "viewer"})
-    assert role_of(people.identity("bob")) == "viewer"
+    assert get_role_name(people.identity("bob")) == "viewer"
     client.post("/people/do/", {"do": "/dms/user/add", "name": "dora", "role": "viewer"})
     assert User.objects.filter(username="dora").exists()
     answer = client.post("/people/do/", {"do": "/dms/user/disable", "name": "alice"}, follow=True)
@@ -58,8 +58,8 @@ def test_a_form_gives_a_role_and_says_why_not(people):
 
 
 def test_who_may_look_only_is_offered_nothing(people):
-    role_set("reader", ["/dms/user/list", "/dms/role/list"])
-    role_assign(people.bob, "reader")
+    save_role("reader", ["/dms/user/list", "/dms/role/list"])
+    assign_role(people.bob, "reader")
     client = people.client("bob")
     page = client.get("/people/").content
     assert b"Disable" not in page
@@ -78,8 +78,8 @@ def test_onboarding_without_the_capability_names_it(people):
 
 
 def test_who_may_not_see_roles_still_has_the_page_and_the_link(people):
-    role_set("staff", ["/dms/user"])
-    role_assign(people.bob, "staff")
+    save_role("staff", ["/dms/user"])
+    assign_role(people.bob, "staff")
     client = people.client("bob")
     page = client.get("/people/")
     assert page.status_code == 200
@@ -91,8 +91,8 @@ def test_who_may_not_see_roles_still_has_the_page_and_the_link(people):
 
 
 def test_who_may_only_invite_is_shown_the_link(people):
-    role_set("greeter", ["/dms/user/invite"])
-    role_assign(people.bob, "greeter")
+    save_role("greeter", ["/dms/user/invite"])
+    assign_role(people.bob, "greeter")
     made = people.client("bob").post("/people/do/", {"do": "/dms/user/invite", "role": "greeter"})
     assert made.status_code == 200
     assert b"/invited/" in made.content

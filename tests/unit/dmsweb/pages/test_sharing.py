@@ -9,7 +9,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.selectors import allocations_visible_to, visible_to
-from dmsweb.sockets.live import allowed_groups
+from dmsweb.sockets.live import filter_allowed_groups
 from node.actors import invocation
 from node.pages import live
 
@@ -44,7 +44,7 @@ def test_each_level_allows_what_it_says(people, shared):
         assert page.status_code == 200
         assert (b"stop-dialog" in page.content) is can_stop
         assert b"share-dialog" not in page.content
-        assert allowed_groups(charlie, [f"deployment.{deployment.pk}"])
+        assert filter_allowed_groups(charlie, [f"deployment.{deployment.pk}"])
         try:
             ask(charlie, "/dms/node/allocation/exec", EnsembleID=deployment.pk, Command=["true"])
         except Refusal as refusal:

@@ -10,7 +10,7 @@ import httpx
 import pytest
 from asgiref.sync import sync_to_async
 
-from dmsweb.proxy.gate import cookie_name
+from dmsweb.proxy.gate import format_visit_cookie_name
 from tests.e2e.browser import chromium
 from tests.unit.deployments import world
 from tests.unit.deployments.updating import played, tree
@@ -50,7 +50,7 @@ class Scene:
         """Send a request to `api`, perhaps with its link in the cookie of this kind."""
         own = {"Host": self.origins["api"].removeprefix("http://"), "Sec-Fetch-Site": "same-site"}
         if cookie:
-            own["Cookie"] = f"{cookie_name(False, cookie)}={self.links['api'].partition('=')[2]}"
+            own["Cookie"] = f"{format_visit_cookie_name(False, cookie)}={self.links['api'].partition('=')[2]}"
         async with httpx.AsyncClient(trust_env=False) as client:
             return await client.request(
                 method, f"http://127.0.0.1:{self.service.site_port}/", headers=own | headers

@@ -16,7 +16,7 @@ from asgiref.sync import sync_to_async
 from django.test import Client
 from websockets.utils import accept_key
 
-from dmsweb.proxy.rules.answers import HEAD_MAX_BYTES, Answer, NotHttp
+from dmsweb.proxy.rules.responses import HEAD_MAX_BYTES, InvalidResponseError, ResponseParser
 from tests.unit.deployments.updating import service as described
 from tests.unit.dmsweb.behind_open import OK, Service, curl, site_before_a_service
 from tests.unit.dmsweb.proxy.test_visits_of_copies import Shop
@@ -70,8 +70,8 @@ TARGETS = ("/a%2Fb/%2e%2e/c%2f?q=%2F+%20&&x", "//a//b/../c;v=1?a=b?c", "/%FF%zz%
 with_rows = pytest.mark.django_db(transaction=True)
 
 
-def read(*parts: bytes, method: str = "GET") -> tuple[Answer, bytes]:
-    answer, body = Answer(method), []
+def read(*parts: bytes, method: str = "GET") -> tuple[ResponseParser, bytes]:
+    answer, body = ResponseParser(method), []
     for part in parts:
         answer.feed(part, body)
     return answer, b"".join(body)
@@ -84,7 +84,7 @@ def test_only_a_correct_answer_leaves_its_connection_for_the_next_request() -> N
 
 @pytest.mark.parametrize("data", REFUSED, ids=REFUSED.values())
 def test_an_answer_that_cannot_be_passed_on_says_why(data: bytes) -> None:
-    with pytest.raises(NotHttp, match=REFUSED[data]):
+    with pytest.raises(InvalidResponseError, match=REFUSED[data]):
         read(data)
 
 
@@ -97,9 +97,9 @@ def damaged(chance: random.Random) -> bytes:
 
 
 def outcome(*parts: bytes) -> Any:
-    with suppress(NotHttp):
+    with suppress(InvalidResponseError):
         answer, body = read(*parts)
-        return answer.status, answer.headers, body, answer.over, answer.reusable
+        return answer.status, answer.headers, body, answer.is_complete, answer.reusable
     return None
 
 

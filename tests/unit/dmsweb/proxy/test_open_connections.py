@@ -28,11 +28,11 @@ from deployments.models import Array, ExecSession, WebAddress
 from deployments.remote.services.grants import revoke_ensemble_access
 from deployments.storage.volume.remote import messages as stored
 from dmsweb.accounts.models import ApiToken
-from dmsweb.accounts.roles import role_assign
-from dmsweb.accounts.services import user_switch
-from dmsweb.accounts.token.services import token_create, token_revoke
+from dmsweb.accounts.roles import assign_role
+from dmsweb.accounts.services import set_user_active
+from dmsweb.accounts.token.services import create_api_token, revoke_api_token
 from dmsweb.api import uploads
-from dmsweb.proxy import front, gate, http
+from dmsweb.proxy import gate, http, middleware
 from dmsweb.sockets import terminal, watch
 from dmsweb.sockets.urls import websocket_urlpatterns
 from node.actors.invocation import invoke
@@ -63,8 +63,8 @@ SERVED_BY = {
     "array results": "deployments/pages/arrays/results.py",
     "costs": "deployments/billing/cost/views/tables.py",
     "upload": "dmsweb/api/uploads.py",
-    "service stream": "dmsweb/proxy/front.py",
-    "service socket": "dmsweb/proxy/front.py",
+    "service stream": "dmsweb/proxy/middleware.py",
+    "service socket": "dmsweb/proxy/middleware.py",
 }
 OF_SITES = {"ws/site/exec/<str:ticket>/", "ws/site/port/"}
 ALL = set(SERVED_BY)
@@ -82,7 +82,7 @@ class Site(Things):
     def __init__(self, people: Any) -> None:
         super().__init__(people)
         self.relate("team-use")
-        self.token = token_create(people.charlie, "connections")
+        self.token = create_api_token(people.charlie, "connections")
         self.browser = self.clients["charlie"][0]
         self.deployment.refresh_from_db()
         same = {name: getattr(self.deployment, name) for name in ("owner", "team", "orchestrator")}
@@ -115,7 +115,7 @@ class Site(Things):
             "results": ("http", f"{api}/results/", own),
             "array results": ("http", f"/deployments/arrays/{self.array.pk}/results/", login),
             "costs": ("http", "/costs/?as=csv", login),
-            "upload": ("http", uploads.PATH, own | {"content-type": uploads.KIND.decode()}, "POST"),
+            "upload": ("http", uploads.PATH, own | {"content-type": uploads.CONTENT_TYPE.decode()}, "POST"),
             "service stream": ("http", "/", self._visit(HTTP_PORT)),
             "service socket": ("websocket", "/", self._visit(SOCKET_PORT)),
         }
@@ -127,7 +127,7 @@ class Site(Things):
         ticket = issue_visit_ticket(
             address=address, identity=user.identity, user=user.pk, login=login, now=timezone.now()
         )
-        cookie = f"{gate.cookie_name(False)}={redeem_visit_ticket(address.name, ticket)}"
+        cookie = f"{gate.format_visit_cookie_name(False)}={redeem_visit_ticket(address.name, ticket)}"
         return {"host": f"{address.name}.localhost", "cookie": cookie}
 
     def publish(self, access: str) -> dict[str, Way]:
@@ -139,7 +139,7 @@ class Site(Things):
             said = invoke(
                 identity=self.people.identity("bob"), path=path, payload=asked, source="rest"
             ).wire()
-            cookie = f"{gate.cookie_name(False)}={said['Path'].partition('=')[2]}"
+            cookie = f"{gate.format_visit_cookie_name(False)}={said['Path'].partition('=')[2]}"
             found[kind] = (kind, "/", {"host": f"{said['WebName']}.localhost", "cookie": cookie})
         return found
 
@@ -162,7 +162,7 @@ async def played(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> AsyncIterato
 
     monkeypatch.setattr(tables, "stream_text_file", endless)
     monkeypatch.setattr(live, "_get_publisher", lambda: SimpleNamespace(announce=announce))
-    monkeypatch.setattr(front, "GATE", gate.Gate())
+    monkeypatch.setattr(middleware, "GATE", gate.VisitGate())
     monkeypatch.setattr(watch, "SHORT_S", 0.0)
     check_every(monkeypatch, 10 * PATIENCE_S)  # only an announcement ends a connection in time
     monkeypatch.setattr(WORKER_INTERFACES, "probe", None, raising=False)
@@ -217,10 +217,10 @@ async def ended_within(opened: dict[str, Connection], names: set[str], seconds: 
 
 
 ENDS: dict[str, tuple[Callable[[Site], Any], set[str]]] = {
-    "account disabled": (lambda site: user_switch(site.people.charlie, active=False), ALL),
-    "token revoked": (lambda site: token_revoke(site.people.charlie, site.token[:15]), ALL - BY_LOGIN),
+    "account disabled": (lambda site: set_user_active(site.people.charlie, active=False), ALL),
+    "token revoked": (lambda site: revoke_api_token(site.people.charlie, site.token[:15]), ALL - BY_LOGIN),
     "role lowered": (
-        lambda site: role_assign(site.people.charlie, "viewer"),
+        lambda site: assign_role(site.people.charlie, "viewer"),
         TO_USE - BY_LOGIN - {"forward"} | {"upload"} | OF_THE_TEAM,
     ),
     "share lowered": (lambda site: site.share(TEAM, "see"), TO_USE),
@@ -283,7 +283,7 @@ async def test_visitors_without_a_login_leave_with_the_publication(
     end = {
         "unpublished": lambda: site.publish("login"),
         "new link": lambda: site.publish("link"),
-        "owner disabled": lambda: user_switch(people.bob, active=False),
+        "owner disabled": lambda: set_user_active(people.bob, active=False),
         "link expired": lambda: WebAddress.objects.update(link_ends_at=timezone.now()),
     }[how]
     assert await ended_by(ways, end, set(ways)) == set(ways)
@@ -373,9 +373,11 @@ async def test_every_socket_and_every_stream_is_in_the_matrix() -> None:
         return {name for name, text in sources.items() if re.search(pattern, text)}
 
     assert having(r"\b(StreamingHttpResponse|FileResponse)[()]") == {"deployments/access/sharing/checks.py"}
-    streams = having(r"(?<!class )\bCheckedStream\(|async def __call__\(self, scope") - having(r"\(Watched, ")
+    streams = having(r"(?<!class )\bCheckedStream\(|async def __call__\(self, scope") - having(
+        r"\(AccessWatchMixin, "
+    )
     # These serve nobody for long: they limit the time of a body, or only pass a request on.
     short = {"dmsweb/origins.py", "dmsweb/request_threads.py", "dmsweb/accounts/password/gate.py"}
     short |= {f"dmsweb/api/{name}.py" for name in ("bandwidth", "limits", "request_head", "streams")}
-    short |= {"dmsweb/setup/web.py", "dmsweb/site/front.py"}
+    short |= {"dmsweb/setup/web.py", "dmsweb/site/middleware.py"}
     assert sockets | streams - short == {*SERVED_BY.values(), *OF_SITES}

@@ -5,8 +5,12 @@ from __future__ import annotations
 import pytest
 
 from deployments.access.open.rules import TOKEN_PREFIX, suggest_web_names
-from dmsweb.proxy.rules.headers import from_elsewhere, to_browser, to_service
-from dmsweb.proxy.rules.hosts import location, service_host, service_named
+from dmsweb.proxy.rules.headers import (
+    is_cross_origin_request,
+    rewrite_request_headers,
+    rewrite_response_headers,
+)
+from dmsweb.proxy.rules.hosts import build_safe_location, find_service_host, find_service_name_in_host
 
 OWN = ("localhost", "127.0.0.1", "[::1]", "dms.example.org", "www.apps.example.org")
 DOMAIN = "apps.example.org"
@@ -32,14 +36,14 @@ DOMAIN = "apps.example.org"
     ],
 )
 def test_the_host_says_who_answers(host: str, name: str | None) -> None:
-    assert service_named(host, DOMAIN, OWN) == name
+    assert find_service_name_in_host(host, DOMAIN, OWN) == name
 
 
 def test_without_a_domain_only_this_machine_has_names() -> None:
-    assert service_named("notebook.apps.example.org", "", OWN) is None
-    assert service_host("192.0.2.1:8765", "notebook", "") is None
-    assert service_host("dms.example.org:8443", "notebook", DOMAIN) == "notebook.apps.example.org:8443"
-    assert {service_host(host, "a", DOMAIN) for host in ("127.0.0.1:1", "localhost:1", "[::1]:1")} == {
+    assert find_service_name_in_host("notebook.apps.example.org", "", OWN) is None
+    assert find_service_host("192.0.2.1:8765", "notebook", "") is None
+    assert find_service_host("dms.example.org:8443", "notebook", DOMAIN) == "notebook.apps.example.org:8443"
+    assert {find_service_host(host, "a", DOMAIN) for host in ("127.0.0.1:1", "localhost:1", "[::1]:1")} == {
         "a.localhost:1"
     }
 
@@ -61,7 +65,7 @@ def test_headers_of_one_connection_and_of_the_site_do_not_pass() -> None:
         (b"cookie", b"x=1; dms_session_8765=s; __Host-dms_visit=v; dms_sessions=kept"),
         (b"cookie", b"dms_csrf_1=c"),
     ]
-    assert to_service(sent, client="192.0.2.7", scheme="http") == [
+    assert rewrite_request_headers(sent, client="192.0.2.7", scheme="http") == [
         (b"host", b"a.localhost:1"),
         (b"cookie", b"x=1; dms_sessions=kept"),
         (b"x-forwarded-for", b"192.0.2.7"),
@@ -72,30 +76,30 @@ def test_headers_of_one_connection_and_of_the_site_do_not_pass() -> None:
         (b"set-cookie", b"a=1; DOMAIN = example.org; Path=/"),
         (b"set-cookie", b"__Host-dms_session_1=x"),
     ]
-    assert to_browser(200, answer) == [(b"set-cookie", b"a=1; Path=/")]
-    assert to_browser(304, [(b"content-length", b"5"), (b"etag", b"x")]) == [(b"etag", b"x")]
+    assert rewrite_response_headers(200, answer) == [(b"set-cookie", b"a=1; Path=/")]
+    assert rewrite_response_headers(304, [(b"content-length", b"5"), (b"etag", b"x")]) == [(b"etag", b"x")]
 
 
 def test_browsers_without_fetch_metadata_name_the_origin() -> None:
     here = "http://a.localhost:1"
-    assert not from_elsewhere([], "GET", here)
-    assert not from_elsewhere([(b"origin", here.encode())], "POST", here)
-    assert from_elsewhere([(b"origin", b"http://b.localhost:1")], "POST", here)
-    assert from_elsewhere([(b"origin", b"null")], "POST", here)
+    assert not is_cross_origin_request([], "GET", here)
+    assert not is_cross_origin_request([(b"origin", here.encode())], "POST", here)
+    assert is_cross_origin_request([(b"origin", b"http://b.localhost:1")], "POST", here)
+    assert is_cross_origin_request([(b"origin", b"null")], "POST", here)
 
 
 @pytest.mark.parametrize("path", ["//evil.example", "/\\evil.example", "https://evil.example", "", "/a\nb"])
 def test_nobody_is_led_to_another_host(path: str) -> None:
-    assert location("http://a.localhost", path) in ("/", f"http://a.localhost{path}")
+    assert build_safe_location("http://a.localhost", path) in ("/", f"http://a.localhost{path}")
 
 
 def test_a_service_token_in_a_cookie_does_not_reach_the_service():
     sent = [(b"cookie", b"theme=dark; key=dms_" + b"0" * 64)]
-    assert dict(to_service(sent, client="192.0.2.7", scheme="http"))[b"cookie"] == b"theme=dark"
+    assert dict(rewrite_request_headers(sent, client="192.0.2.7", scheme="http"))[b"cookie"] == b"theme=dark"
 
 
 def test_a_subprotocol_with_a_token_of_the_site_is_not_offered_to_the_service() -> None:
     api_token, service_token = "a" * 64, TOKEN_PREFIX + "b" * 64
     sent = [(b"sec-websocket-protocol", f"v1.Kernel, key.{api_token},key.{service_token}, chat".encode())]
-    passed = dict(to_service(sent, client="192.0.2.7", scheme="http", api_token=api_token))
+    passed = dict(rewrite_request_headers(sent, client="192.0.2.7", scheme="http", api_token=api_token))
     assert passed[b"sec-websocket-protocol"] == b"v1.Kernel, chat"

@@ -15,7 +15,7 @@ from deployments.access.open.visits import find_address_allocation
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, WebAddress
 from deployments.operations.cleanup.removal import prune_old_deployments
-from dmsweb.accounts.roles import role_assign
+from dmsweb.accounts.roles import assign_role
 from node.actors.invocation import invoke
 from tests.unit.deployments.world import allocation, ensemble
 
@@ -108,7 +108,7 @@ def test_a_publication_ends_with_the_right_of_its_publisher(people, how):
     publish(people, key, "charlie")
     assert open_for_strangers() == [key]
     if how == "role lost":
-        role_assign(people.charlie, "viewer")
+        assign_role(people.charlie, "viewer")
     else:
         ask(people, "share", ID=key, With="charlie", **({"Level": "use"} if how == "share lowered" else {}))
     assert open_for_strangers() == []

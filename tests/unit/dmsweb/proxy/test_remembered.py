@@ -6,12 +6,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from dmsweb.proxy.domains import Remembered
+from dmsweb.proxy.domains import CachedValue
 
 
 @pytest.mark.django_db(transaction=True)
 async def test_an_unexpected_error_is_not_remembered() -> None:
-    names = Remembered(Mock(side_effect=[OSError("too many open files"), "shop"]), "", kept_s=60)
+    names = CachedValue(Mock(side_effect=[OSError("too many open files"), "shop"]), "", kept_s=60)
     with pytest.raises(OSError, match="too many"):
-        await names.fresh()
-    assert await names.fresh() == "shop"
+        await names.get_fresh()
+    assert await names.get_fresh() == "shop"

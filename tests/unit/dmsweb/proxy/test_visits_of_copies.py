@@ -20,7 +20,7 @@ from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedEr
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, WebAddress
 from dmsweb.asgi import application
-from dmsweb.proxy import front, gate, http
+from dmsweb.proxy import gate, http, middleware
 from node.actors.invocation import invoke
 from node.outside import OUTSIDE as OF_THE_NODE
 from tests.unit.deployments import world
@@ -108,8 +108,8 @@ async def shop(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Sh
     made = Shop(people)
     monkeypatch.setattr(OF_THE_NODE, "probe", None)
     monkeypatch.setattr(WORKER_INTERFACES, "connections", made)
-    monkeypatch.setattr(front, "GATE", gate.Gate())
-    monkeypatch.setattr(http, "POOL", http.Pool())
+    monkeypatch.setattr(middleware, "GATE", gate.VisitGate())
+    monkeypatch.setattr(http, "POOL", http.ServiceConnectionPool())
     monkeypatch.setattr(replicas, "NUMBERS", replace(NUMBERS, visit_route_s=1e-6))
     yield made
 

@@ -15,8 +15,8 @@ from django.utils import timezone
 from deployments.access.open.traffic import find_busy_instances, load_last_uses, summarize_traffic
 from deployments.engine.update.active_update import set_replica_counts
 from deployments.models import Allocation, Deployment, ServiceToken, TrafficHour, WebAddress
-from dmsweb.proxy import front, meter, metering
-from dmsweb.proxy.rules.use import Polls
+from dmsweb.proxy import meter, metered_request, middleware
+from dmsweb.proxy.rules.use import PollDetector
 from node.actors.invocation import invoke
 from tests.unit.deployments import world
 from tests.unit.deployments.sleeping import fall_asleep
@@ -33,7 +33,7 @@ TAB = {"sec-fetch-dest": "empty", "sec-fetch-site": "same-origin"}
 
 @pytest.fixture(autouse=True)
 def quick_meter(monkeypatch):
-    monkeypatch.setattr(metering, "METER", meter.Meter())
+    monkeypatch.setattr(metered_request, "METER", meter.TrafficMeter())
     monkeypatch.setattr(meter, "INTERVAL_S", 0.05)
 
 
@@ -192,7 +192,7 @@ async def test_polls_health_checks_and_strangers_wake_nothing(sleeper):
     for path, headers in (("/api/kernels", TAB), ("/health", {}), ("/health", {"accept": "text/html"})):
         assert "sleeps" in (await visitor().get(path, headers=headers)).text
     await private(sleeper)
-    front.GATE._kept.clear()
+    middleware.GATE._kept.clear()
     assert (await visitor().post("/")).status_code == 401
     assert (await visitor().post("/", headers=bearer("dms_" + "0" * 64))).status_code == 401
     assert not await do(is_woken)
@@ -208,7 +208,7 @@ async def test_a_tab_that_repeats_itself_is_no_use(shop):
 
     async def last_use_after(path, headers, method="GET"):
         assert (await visitor().request(method, path, headers=headers)).is_success
-        await metering.METER._storing
+        await metered_request.METER._storing
         return load_last_uses([shop.row.pk])[shop.row.pk]
 
     await last_use_after("/lab/api/workspaces/default", TAB, "PUT")
@@ -220,14 +220,14 @@ async def test_a_tab_that_repeats_itself_is_no_use(shop):
 
 
 def test_the_rhythm_of_an_idle_editor_is_polling_and_typing_is_not():
-    polls, periods = Polls(100), {13: 5, 233: 1, 1_050: 5, 199: 60}
+    polls, periods = PollDetector(100), {13: 5, 233: 1, 1_050: 5, 199: 60}
     sent = [
         (size, second) for second in range(300) for size, period in periods.items() if not second % period
     ]
-    assert {second for size, second in sent if not polls.has_message(bytes(size), second)} == {0}
-    keys = [polls.has_message(bytes(102), 300 + number / 4) for number in range(20)]
+    assert {second for size, second in sent if not polls.detect_poll_message(bytes(size), second)} == {0}
+    keys = [polls.detect_poll_message(bytes(102), 300 + number / 4) for number in range(20)]
     assert not keys[0] and not any(keys[5:])
-    assert not any(polls.has_message(bytes(700), 400 + 120 * run) for run in range(3))
+    assert not any(polls.detect_poll_message(bytes(700), 400 + 120 * run) for run in range(3))
 
 
 async def test_noting_a_use_adds_no_query_to_a_request(shop, monkeypatch):

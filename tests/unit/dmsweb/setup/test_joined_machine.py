@@ -7,7 +7,7 @@ import pytest
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
-from dmsweb.setup.worker_node import _node
+from dmsweb.setup.worker_node import _get_or_create_node
 from tests.unit.dmsweb.elsewhere import node_of, site_known
 
 pytestmark = pytest.mark.django_db
@@ -17,9 +17,9 @@ def test_the_name_of_another_sites_node_is_taken(monkeypatch: pytest.MonkeyPatch
     node_of(site_known(), "lab")
     key = PrivateKey.generate()
     with pytest.raises(Refusal, match="the name lab is taken by a node of another site") as refused:
-        _node(key, "lab", encode_did_key(key.public))
+        _get_or_create_node(key, "lab", encode_did_key(key.public))
     assert refused.value.code == "name_taken"
     # What nobody chose gives way.
     monkeypatch.setattr("socket.gethostname", lambda: "lab")
-    joined = _node(key, "", encode_did_key(key.public))
+    joined = _get_or_create_node(key, "", encode_did_key(key.public))
     assert (joined.name, joined.hostname) == (f"lab-{joined.peer_id[-8:]}", "lab")

@@ -62,11 +62,11 @@ def test_a_first_host_that_has_left_changes_nothing(monkeypatch: pytest.MonkeyPa
     prepare(lambda text: None)
     Node.objects.update(release="of the leader")
     for module in (hosts, upgrade):
-        monkeypatch.setattr(module, "has_several", lambda: True)
+        monkeypatch.setattr(module, "has_several_hosts", lambda: True)
     prepare(lambda text: None)
     assert Node.objects.get().release == "of the leader"
-    monkeypatch.setattr(schema, "is_current", lambda: False)
-    monkeypatch.setattr(schema, "pending", lambda: True)
+    monkeypatch.setattr(schema, "is_schema_current", lambda: False)
+    monkeypatch.setattr(schema, "has_pending_migrations", lambda: True)
     with pytest.raises(Refusal, match="only the leader"):
         prepare(lambda text: None)
     with pytest.raises(Refusal, match="several hosts"):

@@ -28,21 +28,21 @@ def hints(messages):
 def test_the_checks_lead_from_an_empty_database_to_a_running_site(settings, monkeypatch, redis_url):
     settings.REDIS_URL = redis_url
     selectors.clear_context_cache()
-    assert hints(checks.site()) == {"W001": "run python manage.py migrate"}
+    assert hints(checks.check_site()) == {"W001": "run python manage.py migrate"}
     prepare(lambda text: None, admin=False)
-    assert hints(checks.site()) == {"W002": "run celery -A dmsweb worker --beat"}
+    assert hints(checks.check_site()) == {"W002": "run celery -A dmsweb worker --beat"}
     Node.objects.update(last_seen_at=timezone.now())
-    assert hints(checks.site()) == {"W003": "run celery -A dmsweb beat"}
+    assert hints(checks.check_site()) == {"W003": "run celery -A dmsweb beat"}
     monkeypatch.setenv("DMS_PASSPHRASE", "another one")
     custody.clear_key_cache()
-    assert "passphrase" in hints(checks.site())["E001"]
+    assert "passphrase" in hints(checks.check_site())["E001"]
 
 
 def test_static_files_redis_and_the_engine_are_checked(settings, monkeypatch, tmp_path):
     settings.STATIC_ROOT = tmp_path
     monkeypatch.setenv("REDIS_URL", f"unix://{tmp_path}/redis.sock")
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/docker.sock")
-    found = hints(checks.machine())
+    found = hints(checks.check_machine())
     assert set(found) == {"W004", "W005", "W006"} and all(found.values())
     assert "manage.py collectstatic" in found["W004"]
 
@@ -58,7 +58,7 @@ async def test_without_static_files_pages_name_the_command_and_rest_goes_on(sett
 
     settings.STATIC_ROOT = tmp_path
     process = WebProcess(site)
-    process._unstyled = checks.static_lack()
+    process._static_problem = checks.find_static_files_problem()
     async with httpx.AsyncClient(
         transport=httpx.ASGITransport(process), base_url="http://localhost"
     ) as client:

@@ -26,26 +26,26 @@ def test_a_copy_that_fails_leaves_the_earlier_one_and_says_so(folder, monkeypatc
         (into / "dms.sqlite3").write_text("ha")
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(upgrade, "snapshot", full)
+    monkeypatch.setattr(upgrade, "dump_databases", full)
     said = []
-    upgrade._copy(folder, said.append)
+    upgrade._back_up_databases(folder, said.append)
     assert list(folder.parent.iterdir()) == [folder]
     assert (folder / "dms.sqlite3").read_text() == "earlier"
     assert "No space left" in said[-1] and "before an earlier upgrade" in said[-1]
 
 
 def test_a_whole_copy_replaces_the_earlier_one(folder, monkeypatch):
-    monkeypatch.setattr(upgrade, "snapshot", lambda into: (into / "dms.sqlite3").write_text("new"))
-    upgrade._copy(folder, lambda text: None)
+    monkeypatch.setattr(upgrade, "dump_databases", lambda into: (into / "dms.sqlite3").write_text("new"))
+    upgrade._back_up_databases(folder, lambda text: None)
     assert list(folder.parent.iterdir()) == [folder]
     assert (folder / "dms.sqlite3").read_text() == "new"
 
 
 def test_a_service_keeps_the_earlier_copy_until_the_new_one_is_whole(folder, monkeypatch):
-    monkeypatch.setattr("dmsweb.backup.databases.snapshot", Mock(side_effect=OSError))
+    monkeypatch.setattr("dmsweb.backup.databases.dump_databases", Mock(side_effect=OSError))
     with pytest.raises(OSError):
         site_data._save(str(folder))
     assert (folder / "dms.sqlite3").read_text() == "earlier"
-    monkeypatch.setattr("dmsweb.backup.databases.snapshot", lambda into: (into / "new").touch())
+    monkeypatch.setattr("dmsweb.backup.databases.dump_databases", lambda into: (into / "new").touch())
     site_data._save(str(folder))
     assert sorted(folder.parent.rglob("*")) == [folder, folder / "new"]

@@ -12,8 +12,8 @@ from django.utils import timezone
 
 from deployments.models import Deployment
 from dmsweb.home import Home
-from dmsweb.launch.doctor.upgrade import following, steps
-from dmsweb.setup.upgraded import FIRST, LACKED, SHOWN_FOR, SIGNS, upgrade_note
+from dmsweb.launch.doctor.upgrade import check_upgrade_steps, load_upgrade_steps
+from dmsweb.setup.upgraded import FIRST, FIRST_MISSING_MIGRATION, SHOWN_FOR, SIGNS, record_upgrade_steps
 from tests.support.require import ROOT
 from tests.unit.deployments import world
 
@@ -41,14 +41,16 @@ def upgrade(lacked: str) -> None:
 
 
 def told(home: Home, after: timedelta = timedelta()) -> list[str]:
-    upgrade_note(home, timezone.now() + after)
-    return [check.detail for check in following(home)]
+    record_upgrade_steps(home, timezone.now() + after)
+    return [check.detail for check in check_upgrade_steps(home)]
 
 
 def test_each_sign_has_a_step_and_each_release_its_migration() -> None:
-    assert {step.sign for step in steps()} - {""} == SIGNS.keys()
-    assert {step.release for step in steps()} == LACKED.keys()
-    assert {FIRST, *LACKED.values()} <= {one.stem for one in (ROOT / "deployments" / "migrations").iterdir()}
+    assert {step.sign for step in load_upgrade_steps()} - {""} == SIGNS.keys()
+    assert {step.release for step in load_upgrade_steps()} == FIRST_MISSING_MIGRATION.keys()
+    assert {FIRST, *FIRST_MISSING_MIGRATION.values()} <= {
+        one.stem for one in (ROOT / "deployments" / "migrations").iterdir()
+    }
 
 
 def test_a_new_site_gets_no_steps(home: Home) -> None:
@@ -57,7 +59,7 @@ def test_a_new_site_gets_no_steps(home: Home) -> None:
 
 def test_it_names_the_deployments_that_need_a_step(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DMS_QUEUE_MAX", "10")
-    upgrade(LACKED["0.1"])
+    upgrade(FIRST_MISSING_MIGRATION["0.1"])
     summary, *found = told(home)
     assert summary.startswith("from release 0.1 on ")
     assert found == [
@@ -65,17 +67,19 @@ def test_it_names_the_deployments_that_need_a_step(home: Home, monkeypatch: pyte
         "you have ensembles with `redundancy` that run: shop",
         "you have a size of your own for a common supply, such as `DMS_QUEUE_MAX`: DMS_QUEUE_MAX",
     ]
-    assert all(check.hint and "](" not in check.hint and not check.needed for check in following(home)[1:])
+    assert all(
+        check.hint and "](" not in check.hint and not check.needed for check in check_upgrade_steps(home)[1:]
+    )
 
 
 def test_the_steps_of_earlier_releases_do_not_apply(home: Home) -> None:
-    upgrade(LACKED["0.3"])
+    upgrade(FIRST_MISSING_MIGRATION["0.3"])
     (summary,) = told(home)
     assert summary.startswith("from release 0.3 on ")
 
 
 def test_the_steps_go_after_a_while(home: Home) -> None:
-    upgrade(LACKED["0.2"])
+    upgrade(FIRST_MISSING_MIGRATION["0.2"])
     assert told(home)
     assert told(home, after=SHOWN_FOR) == []
 
@@ -87,7 +91,7 @@ def test_a_move_to_another_database_is_no_upgrade(home: Home) -> None:
 
 def test_each_start_looks_again(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DMS_QUEUE_MAX", "10")
-    upgrade(LACKED["0.1"])
+    upgrade(FIRST_MISSING_MIGRATION["0.1"])
     assert "DMS_QUEUE_MAX" in str(told(home))
     monkeypatch.delenv("DMS_QUEUE_MAX")
     assert "DMS_QUEUE_MAX" not in str(told(home))

@@ -38,7 +38,7 @@ def test_pages_status_metrics_and_notices_say_how_late_a_living_worker_is(run, a
         page = admin_client.get("/").text
         assert "The site is 5 min" in page and "No worker runs" not in page
         assert compute_node_state(Node.objects.get()) != LOST and mark_lost_nodes(timezone.now()) == []
-        assert control.status(settings.DMS_HOME)["late_s"] > 300
+        assert control.read_site_status(settings.DMS_HOME)["late_s"] > 300
         assert "\ndms_late_seconds 3" in render_prometheus_metrics()
         notify_if_site_late()
         assert Notice.objects.filter(kind="site_late").exists()

@@ -17,11 +17,11 @@ from hypothesis import strategies as st
 
 from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.mail import OWN, mails
-from dmsweb.accounts.roles import role_of
+from dmsweb.accounts.mail import SITE_BACKEND, can_send_mail
+from dmsweb.accounts.roles import get_role_name
 from dmsweb.site.behaviors import GET, SET
-from dmsweb.site.rules import CHECKS, checked
-from dmsweb.site.values import SETTINGS, Values
+from dmsweb.site.rules import CHECKS, validate_site_setting
+from dmsweb.site.values import SETTINGS, EffectiveSettings
 from node.actors.invocation import invoke
 from node.models import Onboarding, SiteSettings
 from node.peers.services.peers import list_advertised_addresses
@@ -69,7 +69,7 @@ class Smtp(socketserver.StreamRequestHandler):
 
 @pytest.fixture
 def smtp(settings):
-    settings.EMAIL_BACKEND = OWN
+    settings.EMAIL_BACKEND = SITE_BACKEND
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Smtp) as server:
         server.letters, server.daemon_threads = [], True
         server.fields = {"mail_host": "127.0.0.1", "mail_port": server.server_address[1], "mail_user": "dms"}
@@ -118,10 +118,10 @@ def test_one_wrong_value_changes_nothing_and_is_named(people, name, text):
 )
 def test_a_checked_value_passes_its_check_unchanged(name, start, text):
     try:
-        usual = checked(name, start + text, 255)
+        usual = validate_site_setting(name, start + text, 255)
     except Refusal:
         return
-    assert checked(name, usual, 255) == usual
+    assert validate_site_setting(name, usual, 255) == usual
 
 
 def test_the_environment_wins_and_is_read_only(people, settings, monkeypatch):
@@ -133,7 +133,10 @@ def test_the_environment_wins_and_is_read_only(people, settings, monkeypatch):
         monkeypatch.setenv(variable, value)
         setattr(settings, name, value)
     assert load_public_names().hosts == ["given.example.org"]
-    assert (Values()["mail_host"], Values()["mail_password"]) == ("given.example.org", "")
+    assert (EffectiveSettings()["mail_host"], EffectiveSettings()["mail_password"]) == (
+        "given.example.org",
+        "",
+    )
     with pytest.raises(Refusal, match="the environment decides") as refused:
         ask(people, mail_port=25)
     assert "DMS_EMAIL_HOST" in refused.value.hint
@@ -180,19 +183,19 @@ def test_passwords_are_sealed_and_never_shown_and_changes_are_audited(people):
     stored = [str(bytes(getattr(row, name))) for name in secrets]
     audited = json.dumps(list(AuditEntry.objects.values("request", "changes", "reason")))
     assert PASSWORD not in "".join([json.dumps(answer), audited, *shown, *stored])
-    assert Values()["mail_password"] == PASSWORD
+    assert EffectiveSettings()["mail_password"] == PASSWORD
 
 
 def test_another_server_does_not_get_the_stored_password(people):
     ask(people, mail_host="smtp.example.org", mail_password=PASSWORD)
     ask(people, mail_host="smtp.example.org", mail_port=465)
-    assert Values().has("mail_password")
+    assert EffectiveSettings().has("mail_password")
     ask(people, mail_host="other.example.org")
-    assert not Values().has("mail_password")
+    assert not EffectiveSettings().has("mail_password")
 
 
 def test_the_stored_mail_server_is_tested_and_then_used(people, smtp):
-    assert not mails()
+    assert not can_send_mail()
     assert "refuses the login" in saved(people, "mail", **smtp.fields, mail_password="wrong").text
     assert "STARTTLS" in saved(people, "mail", **smtp.fields, mail_password=PASSWORD, mail_tls="on").text
     found = saved(people, "mail", **smtp.fields, mail_from="lab@example.org", to="alice@example.org")
@@ -217,7 +220,7 @@ def test_people_log_in_through_the_stored_provider(people):
         assert "Acme" in Client().get("/login/").text
         SocialAccount.objects.create(user=people.bob, provider="oidc", uid=provider.sub)
         assert log_in(Client(), provider)["Location"] == "/"
-    assert role_of(people.identity("bob")) == "operator"
+    assert get_role_name(people.identity("bob")) == "operator"
     ask(people, login_issuer="")
     assert Client().post("/account/oidc/oidc/login/").status_code == 404
 

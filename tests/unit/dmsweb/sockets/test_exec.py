@@ -28,10 +28,10 @@ from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedEr
 from deployments.models import Allocation, ExecSession, SshLogin
 from deployments.services.stop import request_deployment_stop
 from dmsweb.accounts.models import ApiToken
-from dmsweb.accounts.services import password_set, user_switch
-from dmsweb.accounts.token.services import token_create, token_revoke
+from dmsweb.accounts.services import set_user_active, set_user_password
+from dmsweb.accounts.token.services import create_api_token, revoke_api_token
 from dmsweb.asgi import application
-from dmsweb.pages.audit import told
+from dmsweb.pages.audit import describe_audit_entries
 from dmsweb.sockets import terminal as door_of_sockets
 from node.actors.invocation import invoke
 from tests.support.rows import instance_row
@@ -232,7 +232,7 @@ async def test_a_ticket_lets_in_once_in_time_and_only_its_owner(people, session)
 @pytest.mark.parametrize("forever", [True, False])
 async def test_an_api_token_opens_it_too_until_it_is_revoked(people, session, numbers, forever):
     numbers(exec_recheck_s=0.05)
-    token = await sync_to_async(token_create)(people.bob)
+    token = await sync_to_async(create_api_token)(people.bob)
     if forever:
         await sync_to_async(ApiToken.objects.update)(expiry=None)
     answer = await sync_to_async(ask)(people, session.allocation)
@@ -270,7 +270,7 @@ async def test_bytes_go_both_ways_and_the_end_is_written_down(people, session, s
         assert asked.request["Command"][:2] == ["sh", "-c"]
         assert (ended.actor, ended.outcome, ended.source) == (people.identity("bob").did, "allowed", "cli")
         assert ended.reason.startswith("ended: exit code 3 after ")
-        (said,) = told([ended])
+        (said,) = describe_audit_entries([ended])
         where = f"hello of {session.allocation.deployment.name}"
         assert "".join(part.text for part in said).startswith(f"worked in {where}: sh")
         assert [part.url for part in said if part.url] == [
@@ -386,11 +386,11 @@ def withdraw(people, client):
 
 
 def deactivate(people, client):
-    user_switch(people.bob, active=False)
+    set_user_active(people.bob, active=False)
 
 
 def new_password(people, client):
-    password_set(people.bob, "another horse battery")
+    set_user_password(people.bob, "another horse battery")
 
 
 def stop(people, client):
@@ -524,7 +524,7 @@ async def test_ssh_keeps_its_exit_code_while_a_drain_is_only_announced(session, 
 
 
 def revoke_token(people, client):
-    token_revoke(people.bob, ApiToken.objects.get(name="laptop").token_key)
+    revoke_api_token(people.bob, ApiToken.objects.get(name="laptop").token_key)
 
 
 def expire_token(people, client):
@@ -536,7 +536,7 @@ def expire_token(people, client):
     [(withdraw, True), (deactivate, True), (revoke_token, True), (expire_token, False), (restart, False)],
 )
 async def test_revocation_ends_what_closed_ssh_sessions_left(people, session, source, act, killed):
-    token = await sync_to_async(token_create)(people.bob, "laptop")
+    token = await sync_to_async(create_api_token)(people.bob, "laptop")
     for _ in range(2):
         answer = await sync_to_async(ask)(people, session.allocation, Command=SSH)
         opened = socket(f"/ws/exec/{answer.ticket}/", token=token)

@@ -11,9 +11,9 @@ from django.contrib.sessions.models import Session
 from django.test import Client
 
 from capabilities.config.numbers import NUMBERS
-from dmsweb.accounts.roles import role_assign
-from dmsweb.accounts.services import password_set, user_switch
-from dmsweb.accounts.token.services import token_create, token_revoke
+from dmsweb.accounts.roles import assign_role
+from dmsweb.accounts.services import set_user_active, set_user_password
+from dmsweb.accounts.token.services import create_api_token, revoke_api_token
 from dmsweb.asgi import application
 from dmsweb.sockets.watch import ACCESS_ENDED
 from node.pages import live
@@ -61,9 +61,9 @@ async def test_a_login_that_ends_ends_its_sockets(people, announced, how):
     assert await socket.connect()
     assert await stranger.connect()
     if how == "disabled":
-        await sync_to_async(user_switch)(people.bob, active=False)
+        await sync_to_async(set_user_active)(people.bob, active=False)
     elif how == "password":
-        await sync_to_async(password_set)(people.bob, "another horse battery")
+        await sync_to_async(set_user_password)(people.bob, "another horse battery")
     else:
         await sync_to_async(client.post)("/logout/")
     assert format_account_group(people.bob.pk) in announced
@@ -89,12 +89,12 @@ def test_an_ended_login_is_gone_when_that_is_announced(people, monkeypatch, path
 
 
 async def test_a_revoked_token_ends_its_socket_and_no_other(people, announced):
-    first = await sync_to_async(token_create)(people.bob, "one")
-    second = await sync_to_async(token_create)(people.bob, "two")
+    first = await sync_to_async(create_api_token)(people.bob, "one")
+    second = await sync_to_async(create_api_token)(people.bob, "two")
     one, two = by_token(first), by_token(second)
     assert await one.connect()
     assert await two.connect()
-    await sync_to_async(token_revoke)(people.bob, first[:15])
+    await sync_to_async(revoke_api_token)(people.bob, first[:15])
     await tell(announced)
     assert await closed(one)
     await two.send({"subscribe": []})
@@ -104,14 +104,14 @@ async def test_a_revoked_token_ends_its_socket_and_no_other(people, announced):
 
 async def test_what_a_role_no_longer_shows_is_left(people, announced):
     deployment = await sync_to_async(people.deploy)("bob")
-    await sync_to_async(role_assign)(people.charlie, "operator")
+    await sync_to_async(assign_role)(people.charlie, "operator")
     announced.clear()
     group = f"deployment.{deployment.pk}"
     socket = by_cookie(await sync_to_async(people.client)("charlie"))
     assert await socket.connect()
     await socket.send({"subscribe": [group]})
     assert (await socket.receive())["subscribed"] == [group]
-    await sync_to_async(role_assign)(people.charlie, "viewer")
+    await sync_to_async(assign_role)(people.charlie, "viewer")
     await tell(announced)
     async with asyncio.timeout(PATIENCE_S):
         while get_channel_layer().groups.get(group):
@@ -124,7 +124,7 @@ async def test_what_a_role_no_longer_shows_is_left(people, announced):
 async def test_a_narrowed_token_hears_of_its_deployment_alone(people):
     one = await sync_to_async(people.deploy)("bob")
     other = await sync_to_async(people.deploy)("bob")
-    text = await sync_to_async(token_create)(people.bob, "one", deployment=one.pk)
+    text = await sync_to_async(create_api_token)(people.bob, "one", deployment=one.pk)
     socket = by_token(text)
     assert await socket.connect()
     await socket.send(
@@ -161,5 +161,5 @@ async def test_a_lost_message_is_found_by_looking_again(people, monkeypatch):
     monkeypatch.setattr(watched, "NUMBERS", replace(NUMBERS, socket_recheck_s=0.05))
     socket = by_cookie(await sync_to_async(people.client)("bob"))
     assert await socket.connect()
-    await sync_to_async(user_switch)(people.bob, active=False)
+    await sync_to_async(set_user_active)(people.bob, active=False)
     assert await asyncio.wait_for(closed(socket), PATIENCE_S)

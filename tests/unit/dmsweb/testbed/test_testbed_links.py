@@ -7,13 +7,22 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.testbed.rules.links import CUT, SLOW, Links, ends, pair, pairs, partition, rules
+from dmsweb.testbed.rules.links import (
+    CUT,
+    SLOW,
+    LinkConditions,
+    build_routing_rules,
+    list_all_pairs,
+    make_pair,
+    parse_link_pairs,
+    parse_partition,
+)
 
 NAMES = [f"site{number}" for number in range(1, 8)]
 ADDRESSES = {name: f"10.64.0.{number}" for number, name in enumerate(NAMES, 1)}
 # Who is on which side; None: on none.
 SIDES = st.lists(st.none() | st.integers(0, 3), min_size=len(NAMES), max_size=len(NAMES))
-LINKS = st.sets(st.sampled_from(sorted(pairs(NAMES))))
+LINKS = st.sets(st.sampled_from(sorted(list_all_pairs(NAMES))))
 
 
 def sides(chosen):
@@ -26,11 +35,11 @@ def test_a_partition_cuts_between_sides_and_nowhere_else(chosen):
     text = " | ".join(", ".join(side) for side in named)
     if len(named) < 2:
         with pytest.raises(Refusal):
-            partition(text, NAMES)
+            parse_partition(text, NAMES)
         return
-    cut = partition(text, NAMES)
+    cut = parse_partition(text, NAMES)
     on = dict(zip(NAMES, chosen, strict=True))
-    for one, other in pairs(NAMES):
+    for one, other in list_all_pairs(NAMES):
         apart = on[one] is not None and on[other] is not None and on[one] != on[other]
         assert ((one, other) in cut) is apart
 
@@ -48,35 +57,37 @@ def test_a_partition_cuts_between_sides_and_nowhere_else(chosen):
 )
 def test_what_is_no_partition_is_refused(text, says):
     with pytest.raises(Refusal, match=says) as refused:
-        partition(text, NAMES)
+        parse_partition(text, NAMES)
     assert refused.value.hint
 
 
 def test_a_link_or_all_links_of_a_site():
-    assert ends("site2-site1", NAMES) == {("site1", "site2")}
-    assert ends("site3", NAMES) == {pair("site3", name) for name in NAMES if name != "site3"}
+    assert parse_link_pairs("site2-site1", NAMES) == {("site1", "site2")}
+    assert parse_link_pairs("site3", NAMES) == {make_pair("site3", name) for name in NAMES if name != "site3"}
     for text in ("site1-site1", "site1-site2-site3", "", "-", "site1-other"):
         with pytest.raises(Refusal):
-            ends(text, NAMES)
+            parse_link_pairs(text, NAMES)
 
 
-@given(LINKS, st.dictionaries(st.sampled_from(sorted(pairs(NAMES))), st.floats(0.5, 9000), max_size=9))
+@given(
+    LINKS, st.dictionaries(st.sampled_from(sorted(list_all_pairs(NAMES))), st.floats(0.5, 9000), max_size=9)
+)
 def test_rules_are_both_ways_and_nothing_more(cut, slow):
-    links = Links().cut(cut)
+    links = LinkConditions().with_cuts(cut)
     for link, delay in slow.items():
-        links = links.slowed([link], delay)
-    found = rules(links, ADDRESSES)
-    ways = {(ADDRESSES[a], ADDRESSES[b]) for one in pairs(NAMES) for a, b in (one, one[::-1])}
+        links = links.with_delay([link], delay)
+    found = build_routing_rules(links, ADDRESSES)
+    ways = {(ADDRESSES[a], ADDRESSES[b]) for one in list_all_pairs(NAMES) for a, b in (one, one[::-1])}
     for source, target in ways:
-        names = pair(*(name for name in NAMES if ADDRESSES[name] in (source, target)))
+        names = make_pair(*(name for name in NAMES if ADDRESSES[name] in (source, target)))
         assert ((CUT, source, target) in found) is (names in cut)
         assert ((SLOW, source, target) in found) is (names in slow)
     assert len(found) == 2 * (len(cut) + len(slow))
-    assert Links.of(links.document()) == links
+    assert LinkConditions.from_document(links.document()) == links
 
 
 @given(LINKS, LINKS)
 def test_healing_leaves_slow_links_slow(cut, slow):
-    links = Links().slowed(slow, 20.0).cut(cut)
-    assert links.cut(()) == Links().slowed(slow, 20.0)
-    assert links.slowed(slow, 0.0) == Links().cut(cut)
+    links = LinkConditions().with_delay(slow, 20.0).with_cuts(cut)
+    assert links.with_cuts(()) == LinkConditions().with_delay(slow, 20.0)
+    assert links.with_delay(slow, 0.0) == LinkConditions().with_cuts(cut)

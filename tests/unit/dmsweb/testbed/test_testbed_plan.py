@@ -16,9 +16,9 @@ from dmsweb.testbed.rules.plan import (
     POOLS,
     SITES_MAX,
     WORKERS_MAX,
-    Plan,
-    nats_parse,
-    network_free,
+    BedLayout,
+    choose_free_network,
+    parse_nat_options,
 )
 
 FOLDERS = st.text("abcdefgh/", min_size=1, max_size=60).map(lambda text: Path("/", text.strip("/") or "a"))
@@ -29,10 +29,10 @@ NETWORK = st.integers(0, 2**14 - 1).map(
 
 @given(FOLDERS, NETWORK, st.integers(1, SITES_MAX), st.integers(0, WORKERS_MAX))
 def test_everything_is_called_and_addressed_once(folder, network, count, further):
-    plan = Plan(folder, count, network, further)
+    plan = BedLayout(folder, count, network, further)
     assert [site.name for site in plan.sites] == [f"site{number}" for number in range(1, count + 1)]
     assert [one.name for one in plan.workers] == [f"worker{number}" for number in range(1, further + 1)]
-    addresses = [*(one.address for one in plan.machines), plan.host(HUB), plan.host(MACHINE)]
+    addresses = [*(one.address for one in plan.machines), plan.get_address(HUB), plan.get_address(MACHINE)]
     assert len(set(addresses)) == count + further + 2
     assert all(IPv4Address(address) in IPv4Network(network) for address in addresses)
     for part in ("netns", "home", "url", "socket", "bridge", "pool"):
@@ -46,13 +46,13 @@ def test_everything_is_called_and_addressed_once(folder, network, count, further
 
 @given(FOLDERS, FOLDERS)
 def test_names_follow_from_the_folder(one, other):
-    assert Plan(one, 3).prefix == Plan(one, 5).prefix
-    assert (Plan(one, 3).prefix == Plan(other, 3).prefix) is (one == other)
+    assert BedLayout(one, 3).prefix == BedLayout(one, 5).prefix
+    assert (BedLayout(one, 3).prefix == BedLayout(other, 3).prefix) is (one == other)
 
 
 @given(FOLDERS, NETWORK)
 def test_names_are_as_short_as_the_kernel_wants_them(folder, network):
-    plan = Plan(folder, SITES_MAX, network, WORKERS_MAX)
+    plan = BedLayout(folder, SITES_MAX, network, WORKERS_MAX)
     assert len(plan.link) <= 15
     assert all(len(one.name) <= 15 for one in plan.machines)
     assert all(len(str(one.run / "exec/containerd/containerd-debug.sock")) <= 100 for one in plan.machines)
@@ -60,23 +60,23 @@ def test_names_are_as_short_as_the_kernel_wants_them(folder, network):
 
 @given(FOLDERS, st.lists(NETWORK, max_size=20))
 def test_a_free_network_overlaps_nothing(folder, taken):
-    found = IPv4Network(network_free(folder, taken))
+    found = IPv4Network(choose_free_network(folder, taken))
     assert found.prefixlen == 24
     assert found.subnet_of(NETWORKS)
     assert not any(found.overlaps(IPv4Network(text)) for text in taken)
-    assert network_free(folder, taken) == str(found)
+    assert choose_free_network(folder, taken) == str(found)
 
 
 def test_hosts_and_wide_routes_count_as_taken():
     folder = Path("/somewhere")
-    first = network_free(folder, [])
-    assert network_free(folder, [str(IPv4Network(first)[7])]) != first
+    first = choose_free_network(folder, [])
+    assert choose_free_network(folder, [str(IPv4Network(first)[7])]) != first
     with pytest.raises(ValueError, match="no network"):
-        network_free(folder, ["10.0.0.0/8"])
+        choose_free_network(folder, ["10.0.0.0/8"])
 
 
 def test_a_nat_is_a_cone_unless_its_kind_is_named() -> None:
-    assert nats_parse(["site2", "site3=symmetric"], 3) == {"site2": "cone", "site3": "symmetric"}
+    assert parse_nat_options(["site2", "site3=symmetric"], 3) == {"site2": "cone", "site3": "symmetric"}
 
 
 @pytest.mark.parametrize(
@@ -84,4 +84,4 @@ def test_a_nat_is_a_cone_unless_its_kind_is_named() -> None:
 )
 def test_a_wrong_nat_is_refused_with_what_would_be_right(text: str, words: str) -> None:
     with pytest.raises(ValueError, match=words):
-        nats_parse([text], 3)
+        parse_nat_options([text], 3)

@@ -48,7 +48,7 @@ def received(relay: Relay, outside: socket.socket, clock: Clock) -> list[tuple[f
     """Let the relay work until nothing waits; return what came out, with the time."""
     began, found = clock.now, []
     while True:
-        wait = relay.give()
+        wait = relay.send_due_packets()
         while select.select([outside], [], [], 0)[0]:
             found.append((clock.now - began, outside.recv(2048)[20:]))
         if wait is None:
@@ -58,12 +58,12 @@ def received(relay: Relay, outside: socket.socket, clock: Clock) -> list[tuple[f
 
 def test_each_way_has_its_own_delay_and_its_order(line, clock):
     relay, outside = line
-    relay.told(b'{"10.64.0.1 10.64.0.2": 80, "10.64.0.2 10.64.0.1": 20.5}')
+    relay.set_delays(b'{"10.64.0.1 10.64.0.2": 80, "10.64.0.2 10.64.0.1": 20.5}')
     for number in range(10):
         outside.send(packet(A, B, b"slow%d" % number))
         outside.send(packet(B, A, b"less%d" % number))
         outside.send(packet(A, C, b"free%d" % number))
-    relay.take()
+    relay.queue_incoming_packets()
     found = received(relay, outside, clock)
     expected = [(0.0, b"free"), (0.0205, b"less"), (0.080, b"slow")]
     assert [text for _, text in found] == [
@@ -74,10 +74,10 @@ def test_each_way_has_its_own_delay_and_its_order(line, clock):
 
 def test_what_is_told_later_counts_from_then_on(line, clock):
     relay, outside = line
-    relay.told(b'{"10.64.0.1 10.64.0.2": 10000}')
-    relay.told(b"{}")
+    relay.set_delays(b'{"10.64.0.1 10.64.0.2": 10000}')
+    relay.set_delays(b"{}")
     outside.send(packet(A, B, b"now"))
-    relay.take()
+    relay.queue_incoming_packets()
     assert received(relay, outside, clock) == [(0.0, b"now")]
 
 
@@ -85,12 +85,12 @@ def test_a_full_queue_loses_what_is_too_much(line, clock, monkeypatch):
     small = replace(NUMBERS, testbed_relay_max_bytes=100)
     monkeypatch.setattr("dmsweb.testbed.relay.NUMBERS", small)
     relay, outside = line
-    relay.told(b'{"10.64.0.1 10.64.0.2": 30}')
+    relay.set_delays(b'{"10.64.0.1 10.64.0.2": 30}')
     for number in range(5):
         outside.send(packet(A, B, b"0123456789%010d" % number))
     outside.send(b"\x60 is not version 4")
-    relay.take()
+    relay.queue_incoming_packets()
     assert len(received(relay, outside, clock)) == 2
     outside.send(packet(A, B, b"again"))
-    relay.take()
+    relay.queue_incoming_packets()
     assert [text for _, text in received(relay, outside, clock)] == [b"again"]

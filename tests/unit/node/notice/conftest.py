@@ -10,7 +10,7 @@ import pytest
 from django.db.models import F
 from django.utils import timezone
 
-from dmsweb.accounts.mail import OWN
+from dmsweb.accounts.mail import SITE_BACKEND
 from dmsweb.accounts.models import User
 from node.actors.invocation import invoke
 from node.models import Delivery
@@ -64,7 +64,7 @@ def secret(people: People, hooks: Webhooks) -> str:
 
 @pytest.fixture
 def mails(people: People, settings: Any) -> Iterator[Mails]:
-    settings.EMAIL_BACKEND = OWN
+    settings.EMAIL_BACKEND = SITE_BACKEND
     User.objects.filter(username="bob").update(email="bob@example.org")
     with Mails() as receiver:
         ask(people, "alice", "/dms/site/settings/set", address="https://lab.example", **receiver.settings)

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from dmsweb.sockets.live import allowed_groups
+from dmsweb.sockets.live import filter_allowed_groups
 from node.models import Channel, Delivery, Notice
 from node.notice.rules.kinds import Kind
 from node.notice.selectors import format_notices_group
@@ -58,7 +58,10 @@ def test_a_title_stays_text(people):
 
 def test_only_the_person_follows_their_bell(people):
     group = format_notices_group(people.identity("bob").pk)
-    assert [allowed_groups(people.identity(name), [group]) for name in ("bob", "alice")] == [[group], []]
+    assert [filter_allowed_groups(people.identity(name), [group]) for name in ("bob", "alice")] == [
+        [group],
+        [],
+    ]
 
 
 def test_a_kind_that_the_bell_does_not_take_is_listed_without_being_counted(people, secret):

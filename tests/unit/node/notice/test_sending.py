@@ -15,10 +15,10 @@ from standardwebhooks.webhooks import WebhookVerificationError
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.roles import role_assign
-from dmsweb.accounts.services import user_switch
+from dmsweb.accounts.roles import assign_role
+from dmsweb.accounts.services import set_user_active
 from dmsweb.home import Home
-from dmsweb.setup.certificate import certificate_ensure
+from dmsweb.setup.certificate import ensure_certificate
 from node.models import Channel, Delivery, Notice
 from node.notice.deliveries import deliver_next_notice, route_new_notices
 from node.notice.rules.kinds import Kind
@@ -143,7 +143,7 @@ def test_an_answer_that_never_ends_is_cut(people, hooks, secret, monkeypatch):
 
 
 def test_https_needs_a_trusted_certificate_and_has_the_same_time_limit(people, tmp_path, monkeypatch):
-    certificate_ensure(Home(tmp_path))
+    ensure_certificate(Home(tmp_path))
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(tmp_path / "tls/certificate.pem", tmp_path / "tls/key.pem")
     monkeypatch.setenv(ALLOWED_VARIABLE, HOST)
@@ -209,18 +209,18 @@ def test_no_row_answer_page_or_log_has_an_address_or_a_secret(people, hooks, sec
 def test_a_closed_account_gets_nothing_more(people, hooks, secret):
     tell(people)
     route_new_notices()
-    user_switch(people.bob, False)
+    set_user_active(people.bob, False)
     tell(people, key="db")
     work()
     assert hooks.got == [] and [one.state for one in Delivery.objects.all()] == ["failed"]
 
 
 def test_a_former_operator_gets_and_sees_nothing_about_the_site(people, hooks, secret):
-    role_assign(people.bob, "operator")
+    assign_role(people.bob, "operator")
     notify_operators(Kind.NODE_LOST, key="n", title="lost")
     route_new_notices()
     assert ask(people, "bob", "list")["Unread"] == 1
-    role_assign(people.bob, "deployer")
+    assign_role(people.bob, "deployer")
     work()
     assert hooks.got == [] and log(people) == [] and ask(people, "bob", "list")["Total"] == 0
 

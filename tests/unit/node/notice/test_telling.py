@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dmsweb.accounts.roles import role_assign
-from dmsweb.accounts.services import user_create, user_switch
+from dmsweb.accounts.roles import assign_role
+from dmsweb.accounts.services import create_user, set_user_active
 from node.models import Notice
 from node.notice.rules.kinds import Kind
 from node.notice.services import (
@@ -31,9 +31,9 @@ def test_an_identity_without_an_account_is_told_nothing(people):
 
 
 def test_only_operators_and_admins_with_an_open_account_hear_of_the_site(people):
-    user_create("olga", role="operator")
-    user_switch(user_create("gone", role="operator"), False)
-    role_assign(user_create("former", role="operator"), "viewer")
+    create_user("olga", role="operator")
+    set_user_active(create_user("gone", role="operator"), False)
+    assign_role(create_user("former", role="operator"), "viewer")
     notify_operators(Kind.NODE_LOST, key="n1", title="lost")
     assert told() == [("alice", "lost"), ("olga", "lost")]
 

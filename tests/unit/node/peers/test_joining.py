@@ -17,7 +17,7 @@ from capabilities.models import Token as TokenRow
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.tokens import Token, TokenList
 from dmsweb.accounts.models import User
-from dmsweb.accounts.roles import role_assign, role_set
+from dmsweb.accounts.roles import assign_role, save_role
 from node.actors import invocation
 from node.actors.registry import Call
 from node.actors.rules.envelope import Envelope
@@ -158,12 +158,12 @@ def test_of_using_an_invitation_and_taking_it_back_at_once_one_counts(here, monk
 
 
 def test_an_invitation_counts_as_long_as_its_maker_may_give_what_it_offers(here):
-    role_set("host", ["/dms/node/peers", "/test"])
-    role_assign(here.person.user, "host")
+    save_role("host", ["/dms/node/peers", "/test"])
+    assign_role(here.person.user, "host")
     link = InvitationLink.parse(invoke(here.person, INVITE, Can=["/test"])["Link"])
-    role_set("host", ["/dms/node/peers"])
+    save_role("host", ["/dms/node/peers"])
     assert problem(accepting(here, link, Other())) == "invitation_ended"
-    role_set("host", ["/dms/node/peers", "/test"])
+    save_role("host", ["/dms/node/peers", "/test"])
     User.objects.filter(pk=here.person.user_id).update(is_active=False)
     assert problem(accepting(here, link, Other())) == "invitation_ended"
     User.objects.filter(pk=here.person.user_id).update(is_active=True)

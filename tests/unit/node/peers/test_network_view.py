@@ -36,7 +36,7 @@ def test_where_it_is_turned_off_or_never_ran_that_is_said(monkeypatch: pytest.Mo
     monkeypatch.setenv("DMS_P2P", "off")
     assert "turned off (DMS_P2P)" in said("dht").detail
     monkeypatch.delenv("DMS_P2P")
-    settings.DMS_HOME.network_needed.unlink(missing_ok=True)  # saving any peer creates it
+    settings.DMS_HOME.network_needed_file.unlink(missing_ok=True)  # saving any peer creates it
     assert "has run here" in said("score").detail
 
 

@@ -10,7 +10,7 @@ from django.test import Client
 
 from capabilities import services
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.token.services import create_api_token
 from node.actors import invocation
 from node.actors.rules.envelope import Envelope
 from node.models import Peer
@@ -61,10 +61,10 @@ def test_known_sites_are_listed_for_who_may_see_them(here, there):
         "joined",
     )
     assert (row["via"], row["connected"]) == ("https", False)
-    client = Client(headers={"authorization": f"Bearer {token_create(here.root.user, 'test')}"})
+    client = Client(headers={"authorization": f"Bearer {create_api_token(here.root.user, 'test')}"})
     assert client.get("/api/v1/peers/").json()["items"][0]["did"] == there.did
     assert client.get(f"/api/v1/peers/{there.did}").json()["addresses"] == [ADDRESS]
-    person = Client(headers={"authorization": f"Bearer {token_create(here.person.user, 'test')}"})
+    person = Client(headers={"authorization": f"Bearer {create_api_token(here.person.user, 'test')}"})
     assert person.get("/api/v1/peers/").json()["items"] == []
     assert person.get(f"/api/v1/peers/{there.did}").status_code == 404
     with pytest.raises(Refusal):
@@ -73,7 +73,7 @@ def test_known_sites_are_listed_for_who_may_see_them(here, there):
 
 def test_rest_says_of_a_site_what_the_pages_say(here):
     (peer,) = peers = sites_make(1)
-    client = Client(headers={"authorization": f"Bearer {token_create(here.root.user, 'test')}"})
+    client = Client(headers={"authorization": f"Bearer {create_api_token(here.root.user, 'test')}"})
     with host_sees(seen_of(peers)):
         expected = take_network_snapshot().build_peer_status(peer)
         said = client.get(f"/api/v1/peers/{peer.did}").json()

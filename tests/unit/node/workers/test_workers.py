@@ -183,5 +183,5 @@ def test_a_site_cannot_join_by_the_link_of_a_machine(host: Call, monkeypatch: py
 def test_a_service_prints_the_command_of_a_checkout(
     host: Call, settings: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(type(settings.DMS_HOME), "of_service", True)
+    monkeypatch.setattr(type(settings.DMS_HOME), "is_service_home", True)
     assert workers_invite(host, WorkerInviteRequest()).command.startswith("sudo ./dms install --join ")

@@ -11,7 +11,7 @@ import pytest
 pytest.importorskip("libp2p")
 
 from capabilities.key.rules.keys import PrivateKey
-from dmsweb.api.actor import take
+from dmsweb.api.actor import deliver_posted_envelope
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import Handle
 from tests.support.services import wait_for
@@ -53,7 +53,7 @@ def test_a_broadcast_shows_what_each_site_answers_and_who_it_is() -> None:
         with host_sees(Libp2pTransport(here.folder / "s")):  # type: ignore[arg-type]
 
             def senders(timeout_s: float = 20.0, host: str = here.peer_id) -> list[str]:
-                status, body = take("broadcast", asked(user, host, timeout_s), "")
+                status, body = deliver_posted_envelope("broadcast", asked(user, host, timeout_s), "")
                 assert status == 200
                 return [Envelope.from_document(one).sender.host for one in json.loads(body)]
 

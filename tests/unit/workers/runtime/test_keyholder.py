@@ -52,7 +52,9 @@ def home(
         for name, (_, document) in keys.items():
             keystore.write_keystore(home.path("key", f"{name}.json"), document)
         key, document = keys["dms"]
-        KeyHolder({agent.compute_agent_key_name(document, PASSPHRASE): key}).start(home.socket(agent.SOCKET))
+        KeyHolder({agent.compute_agent_key_name(document, PASSPHRASE): key}).start(
+            home.get_socket_path(agent.SOCKET)
+        )
         yield home
 
 
@@ -85,7 +87,7 @@ def test_a_key_is_unlocked_once(
     assert did("org") == did("org") == encode_did_key(keys["org"][0].public)
     assert len(stretched) == 1
     for name, (key, _) in keys.items():
-        signer = agent.open_agent_signer(home.socket, home.path("key", f"{name}.json"), PASSPHRASE)
+        signer = agent.open_agent_signer(home.get_socket_path, home.path("key", f"{name}.json"), PASSPHRASE)
         assert not isinstance(signer, PrivateKey)
         assert key.public.verify(b"message", signer.sign(b"message"))
     assert len(stretched) == 1
@@ -99,16 +101,16 @@ def test_a_key_is_unlocked_once(
 
 def test_who_could_not_unlock_the_file_cannot_sign(home: Home, stretched: list[int]) -> None:
     with pytest.raises(KeystoreError, match="passphrase is wrong"):
-        agent.open_agent_signer(home.socket, home.path("key", "dms.json"), "wrong horse")
+        agent.open_agent_signer(home.get_socket_path, home.path("key", "dms.json"), "wrong horse")
     assert len(stretched) == 1
-    assert stat.S_IMODE(home.socket(agent.SOCKET).stat().st_mode) == 0o600
+    assert stat.S_IMODE(home.get_socket_path(agent.SOCKET).stat().st_mode) == 0o600
 
 
 def test_a_site_that_stops_leaves_the_command_its_own_way(
     home: Home, keys: dict[str, tuple[PrivateKey, dict[str, Any]]], stretched: list[int]
 ) -> None:
-    signer = agent.open_agent_signer(home.socket, home.path("key", "dms.json"), PASSPHRASE)
-    home.socket(agent.SOCKET).unlink()
+    signer = agent.open_agent_signer(home.get_socket_path, home.path("key", "dms.json"), PASSPHRASE)
+    home.get_socket_path(agent.SOCKET).unlink()
     assert keys["dms"][0].public.verify(b"message", signer.sign(b"message"))
     assert len(stretched) == 1
 
@@ -117,8 +119,11 @@ def test_a_site_that_stops_leaves_the_command_its_own_way(
 def test_a_key_that_is_gone_is_held_no_longer(
     home: Home, keys: dict[str, tuple[PrivateKey, dict[str, Any]]], words: tuple[str, ...]
 ) -> None:
-    where, name = str(home.socket(agent.SOCKET)), agent.compute_agent_key_name(keys["org"][1], PASSPHRASE)
-    agent.open_agent_signer(home.socket, home.path("key", "org.json"), PASSPHRASE)
+    where, name = (
+        str(home.get_socket_path(agent.SOCKET)),
+        agent.compute_agent_key_name(keys["org"][1], PASSPHRASE),
+    )
+    agent.open_agent_signer(home.get_socket_path, home.path("key", "org.json"), PASSPHRASE)
     assert answer(where, agent.PUBLIC + name) == keys["org"][0].public.marshal()
     assert run(["key", *words]) == 0
     assert answer(where, agent.PUBLIC + name) == b""
@@ -127,7 +132,7 @@ def test_a_key_that_is_gone_is_held_no_longer(
 def test_nonsense_is_refused_and_holds_up_nobody(
     home: Home, stretched: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    where = str(home.socket(agent.SOCKET))
+    where = str(home.get_socket_path(agent.SOCKET))
     with socket.socket(socket.AF_UNIX) as silent:
         silent.connect(where)
         silent.sendall(agent.SIGN)
@@ -136,7 +141,7 @@ def test_nonsense_is_refused_and_holds_up_nobody(
         for said in (b"", b"s", noise, agent.LEND + name + b"no key", agent.SIGN + name + b"x"):
             assert answer(where, said) == b""
         assert answer(where, agent.SIGN + bytes(NUMBERS.envelope_max_bytes + 100)) == b""
-        signer = agent.open_agent_signer(home.socket, home.path("key", "dms.json"), PASSPHRASE)
+        signer = agent.open_agent_signer(home.get_socket_path, home.path("key", "dms.json"), PASSPHRASE)
         assert signer.sign(b"message")
         assert stretched == []
     monkeypatch.setattr(key_agent, "NUMBERS", NUMBERS)

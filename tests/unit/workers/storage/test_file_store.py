@@ -18,7 +18,7 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import iter_chunk_sizes
-from dmsweb.cli.files.scan import scan
+from dmsweb.cli.files.scan import scan_into_bundle
 from node.volume.person_keys import build_keeper_id
 from workers.executors.order import ContainerView
 from workers.storage.files.inputs import fetch_bundle_and_run
@@ -45,7 +45,7 @@ def folder(tmp_path: Path) -> Path:
 
 def filled(store: BundleStore, path: Path) -> str:
     """Upload a folder as the command line does, without a site."""
-    return scan(path, lambda digest, data: store.add(data), dated=True).digest
+    return scan_into_bundle(path, lambda digest, data: store.add(data), dated=True).digest
 
 
 def test_a_folder_comes_out_as_it_went_in(tmp_path: Path, folder: Path) -> None:

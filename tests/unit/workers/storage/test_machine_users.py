@@ -11,7 +11,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.workload.model import Workload
-from dmsweb.accounts.services import user_machine_set
+from dmsweb.accounts.services import set_machine_user
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
 from workers.storage.volume.machine_user import apply_machine_user
@@ -58,8 +58,8 @@ def test_nobody_becomes_root(tmp_path: Path) -> None:
 
 def test_an_account_names_only_an_ordinary_user_that_exists(db: None, django_user_model: Any) -> None:
     user = django_user_model.objects.create(username="bob")
-    assert user_machine_set(user, SOMEBODY.pw_name).machine_user == SOMEBODY.pw_name
+    assert set_machine_user(user, SOMEBODY.pw_name).machine_user == SOMEBODY.pw_name
     for name, why in (("root", "every right"), ("nobody-here", "has no user")):
         with pytest.raises(Refusal, match=why):
-            user_machine_set(user, name)
-    assert user_machine_set(user, "").machine_user == ""
+            set_machine_user(user, name)
+    assert set_machine_user(user, "").machine_user == ""

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.cli.files.scan import scan
+from dmsweb.cli.files.scan import scan_into_bundle
 from node.workers.stopping import Interrupted
 from tests.support.require import require
 from workers.executors.base import ExecutorError
@@ -69,7 +69,7 @@ class Volume:
         write(self.source, files)
         for name, mode in modes.items():
             (self.source / name).chmod(mode)
-        return scan(self.source, lambda _, data: self.store.add(data), dated=True).digest
+        return scan_into_bundle(self.source, lambda _, data: self.store.add(data), dated=True).digest
 
     def merge(self, digest: str, *, steps: int = -1) -> Files:
         """Merge a bundle, and return what the volume then holds. The worker stops after so many `steps`."""
@@ -183,7 +183,9 @@ def test_new_owners_and_modes_arrive_unless_the_service_has_set_its_own(tmp_path
         for path in (volume.source, *volume.source.iterdir()):
             os.chown(path, uid, uid)
         volume.source.chmod(0o770)
-        volume.merge(scan(volume.source, lambda _, data: volume.store.add(data), owned=True).digest)
+        volume.merge(
+            scan_into_bundle(volume.source, lambda _, data: volume.store.add(data), owned=True).digest
+        )
         owners = {name: (volume.path / name).stat().st_uid for name in (".", "same", "taken", "changed")}
         assert owners == {".": uid, "same": uid, "taken": 5, "changed": uid}
     assert stat.S_IMODE(volume.path.stat().st_mode) == 0o770 and not volume.told

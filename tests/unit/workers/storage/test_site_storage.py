@@ -21,8 +21,8 @@ from deployments.access.logs.query import LogQuery
 from deployments.models import Allocation
 from deployments.spec.formats.bundle import FILES_VOLUME
 from deployments.spec.template.folder import edit_template_folder, fetch_template_folder
-from dmsweb.backup.rows import left_in_storage, mark_missing
-from dmsweb.cli.files.scan import scan
+from dmsweb.backup.rows import list_storage_omissions, mark_rows_without_files
+from dmsweb.cli.files.scan import scan_into_bundle
 from dmsweb.home import Home
 from node.models import Node, SiteStorage, StoredFile
 from node.storage.rules import StorageKind, StorageLocation, parse_storage_address
@@ -94,7 +94,9 @@ def upload(store: BundleStore, content: bytes = LARGE) -> str:
     folder = settings.DMS_HOME.root.with_name("source")
     folder.mkdir(exist_ok=True)
     (folder / "file").write_bytes(content)
-    return store.commit_bundle(scan(folder, lambda _, data: store.add_all([data]), dated=False).digest).digest
+    return store.commit_bundle(
+        scan_into_bundle(folder, lambda _, data: store.add_all([data]), dated=False).digest
+    ).digest
 
 
 def mounted(digest: str) -> bytes:
@@ -203,7 +205,9 @@ def test_a_folder_that_is_not_mounted_confirms_nothing(share: Path) -> None:
         upload(uploads())
     assert refused.value.status == 503 and list(share.iterdir()) == []
     # The home has the chunks by now, so the client sends none.
-    digest = scan(share.with_name("source"), lambda _, data: uploads().add(data), dated=False).digest
+    digest = scan_into_bundle(
+        share.with_name("source"), lambda _, data: uploads().add(data), dated=False
+    ).digest
     with pytest.raises(Refusal, match="may not be mounted"):
         uploads().commit_bundle(digest)
     assert not uploads().has_bundle(digest)
@@ -349,13 +353,13 @@ def test_a_storage_that_is_gone_holds_a_move_until_it_is_abandoned(home: Path, s
 
 
 def test_backup_and_restore_say_what_the_storage_has(home: Path, share: Path) -> None:
-    assert left_in_storage() == []
+    assert list_storage_omissions() == []
     task = ended_task()
     move(share)
-    assert str(share) in left_in_storage()[0]["what"]
+    assert str(share) in list_storage_omissions()[0]["what"]
     empty(home)
     next(share.rglob(f"{RESULTS}.*")).unlink()
-    (lacking,) = mark_missing([home], logs=False)
+    (lacking,) = mark_rows_without_files([home], logs=False)
     assert lacking["what"] == f"1 file that the storage {share} no longer has"
     assert log_of(task) == b"hello\n" and find_results_archive(task) is None
 

@@ -20,7 +20,7 @@ from deployments.lifecycle.allocation.services.samples import (
     store_allocation_samples,
 )
 from deployments.models import Allocation, AllocationSample
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
 from tests.unit.deployments import world
@@ -54,7 +54,7 @@ class Site:
 def site() -> Site:
     node = world.make_node()
     people = [
-        ensure_user_identity(user_create(name, admin=admin))
+        ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Site(node, *people)

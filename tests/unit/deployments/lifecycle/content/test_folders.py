@@ -16,7 +16,7 @@ from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate.compose import translate_compose
 from deployments.spec.translate.notes import Translation
-from dmsweb.cli.files.compose import converted
+from dmsweb.cli.files.compose import translate_compose_files
 from dmsweb.cli.files.uploads import Uploads
 from tests.support.require import require
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
@@ -32,7 +32,7 @@ def translated(folder: Path, **services: Any) -> Translation:
     }
     file = folder / "compose.yaml"
     file.write_text(json.dumps({"name": "p", "services": whole, "configs": {"c": {"content": "text"}}}))
-    return converted([str(file)], folder, uploads=Uploads())
+    return translate_compose_files([str(file)], folder, uploads=Uploads())
 
 
 def mounted(done: Translation, name: str) -> dict[str, str]:

@@ -14,7 +14,7 @@ from deployments.engine.freed_resources import handle_freed_resources
 from deployments.models import Deployment
 from deployments.placement.bids.services.bidding import to_ledger_resources
 from deployments.rules import states
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.machine.services.ledger import LedgerItem, commit
 from node.models import Node, NodeEvent
@@ -31,7 +31,7 @@ def node() -> Node:
 
 @pytest.fixture
 def root() -> Identity:
-    return ensure_user_identity(user_create("root", admin=True))
+    return ensure_user_identity(create_user("root", admin=True))
 
 
 def drain(node: Node, who: Identity, **payload: Any) -> dict[str, Any]:
@@ -107,7 +107,7 @@ def _spec() -> Any:
 
 
 def test_only_who_holds_the_capability_drains(node) -> None:
-    alice = ensure_user_identity(user_create("alice"))
+    alice = ensure_user_identity(create_user("alice"))
     with pytest.raises(Refusal) as refused:
         drain(node, alice)
     assert refused.value.status == 403

@@ -18,7 +18,7 @@ from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, rec
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Node, Onboarding, Reservation
@@ -34,7 +34,7 @@ LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
 
 @pytest.fixture
 def root() -> Identity:
-    return ensure_user_identity(user_create("root", admin=True))
+    return ensure_user_identity(create_user("root", admin=True))
 
 
 @pytest.fixture

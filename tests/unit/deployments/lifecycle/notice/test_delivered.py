@@ -16,7 +16,7 @@ from deployments.billing.cost.services.budgets import send_budget_warnings
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
 from deployments.lifecycle.notice.limits import notify_of_runtime_limits
-from dmsweb.accounts.mail import OWN
+from dmsweb.accounts.mail import SITE_BACKEND
 from dmsweb.accounts.models import User
 from dmsweb.backup import tasks as backups
 from node.actors.invocation import invoke
@@ -128,7 +128,7 @@ def listen(site: House, hooks: Webhooks) -> dict[str, str]:
 def test_each_kind_reaches_servers_that_were_down_and_a_repeat_has_the_same_id(
     site: House, settings, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    settings.EMAIL_BACKEND, settings.FIREWALL = OWN, False
+    settings.EMAIL_BACKEND, settings.FIREWALL = SITE_BACKEND, False
     monkeypatch.setenv(ALLOWED_VARIABLE, HOST)
     with Webhooks() as hooks, Mails() as mails:
         ask(site.root, "/dms/site/settings/set", **mails.settings)

@@ -20,7 +20,7 @@ from deployments.pages.listing import load_deployment_listing
 from deployments.placement.quota.services import set_quota
 from deployments.spec.ensemble.secrets import list_allocation_secrets
 from deployments.storage.files.services import get_upload_store, list_file_digests_in_use
-from dmsweb.accounts.services import user_switch
+from dmsweb.accounts.services import set_user_active
 from node.actors.invocation import invoke
 from node.models import Node
 from node.notice.models import Notice
@@ -189,7 +189,7 @@ def test_an_array_whose_tasks_fit_nowhere_fails_at_once_with_the_reason(site: Pe
 
 def test_a_closed_account_starts_no_further_task(site: People) -> None:
     array = batch(site, "0-4%1")
-    user_switch(site.bob, False)
+    set_user_active(site.bob, False)
     array.finish()
     assert (array.row.done, array.row.cancelled, array.row.reason) == (1, 4, "the account of bob is closed")
 

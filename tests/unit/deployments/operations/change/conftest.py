@@ -15,7 +15,7 @@ from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
@@ -111,6 +111,6 @@ def scene(db: None, monkeypatch: pytest.MonkeyPatch) -> Scene:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()
     people = (
-        ensure_user_identity(user_create(name, admin=name == "root")) for name in ("root", "alice", "bob")
+        ensure_user_identity(create_user(name, admin=name == "root")) for name in ("root", "alice", "bob")
     )
     return Scene(node, *people)

@@ -9,7 +9,7 @@ import pytest
 
 from deployments.operations.change.rules.difference import Difference, add_downtime_reasons, diff_ensembles
 from deployments.operations.change.rules.fields import diff_fields
-from dmsweb.cli.change.differences import difference_lines
+from dmsweb.cli.change.differences import format_difference_lines
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.change.conftest import service, shop
 
@@ -20,7 +20,7 @@ def between(before: dict[str, Any], after: dict[str, Any]) -> Difference:
 
 
 def lines(before: dict[str, Any], after: dict[str, Any]) -> list[str]:
-    return list(difference_lines(asdict(between(before, after))))
+    return list(format_difference_lines(asdict(between(before, after))))
 
 
 def test_each_cause_is_named_with_its_old_and_new_value() -> None:

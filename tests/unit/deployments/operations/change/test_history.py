@@ -12,7 +12,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.version import selectors, services
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.token.services import create_api_token
 from tests.unit.deployments.operations.change.conftest import Scene, service, shop
 
 pytestmark = pytest.mark.slow
@@ -78,7 +78,7 @@ def test_a_rollback_while_it_goes_back_goes_no_further(scene: Scene) -> None:
 
 
 def rest(scene: Scene, who: str) -> Client:
-    return Client(headers={"authorization": f"Bearer {token_create(getattr(scene, who).user, 'test')}"})
+    return Client(headers={"authorization": f"Bearer {create_api_token(getattr(scene, who).user, 'test')}"})
 
 
 def test_those_who_only_see_a_deployment_read_no_value_of_an_old_version(scene: Scene) -> None:

@@ -14,7 +14,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Array, ArrayTask, Deployment
 from deployments.operations.array import services
 from deployments.operations.array.feeder import advance_array
-from dmsweb.database.sqlite.gate import Gate
+from dmsweb.database.sqlite.gate import WriteGate
 from node.models import Onboarding
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.change.conftest import service
@@ -31,7 +31,7 @@ TASK = world.ensemble({"one": service() | {"type": "task"}})
 @pytest.fixture
 def longest(monkeypatch):
     """Return the processor time and the place of the longest transaction. Other work on the machine does not count."""
-    held, began, acquire, release = [], [], Gate.acquire, Gate.release
+    held, began, acquire, release = [], [], WriteGate.acquire, WriteGate.release
 
     def entered(gate, timeout_s):
         acquire(gate, timeout_s)
@@ -42,8 +42,8 @@ def longest(monkeypatch):
         held.append((took, [one.name for one in traceback.extract_stack()[-14:]] if took > 0.2 else []))
         release(gate)
 
-    monkeypatch.setattr(Gate, "acquire", entered)
-    monkeypatch.setattr(Gate, "release", left)
+    monkeypatch.setattr(WriteGate, "acquire", entered)
+    monkeypatch.setattr(WriteGate, "release", left)
     return lambda: max(held)
 
 

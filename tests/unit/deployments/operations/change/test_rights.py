@@ -13,7 +13,7 @@ from capabilities.services import apply_api_scope
 from capabilities.token.rules.api_scope import ApiTokenScope
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.storage.files.services import get_upload_store
-from dmsweb.cli.files.scan import scan
+from dmsweb.cli.files.scan import scan_into_bundle
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.change.conftest import Scene, service, shop
 from workers.storage.files.store import BundleStore
@@ -43,7 +43,7 @@ def uploaded(who: Identity, folder: Path, dockerfile: str) -> str:
     (folder / "context").mkdir(exist_ok=True)
     (folder / "context" / "Dockerfile").write_text(dockerfile)
     store = get_upload_store(who)
-    digest = scan(folder / "context", lambda _, data: store.add_all([data])).digest
+    digest = scan_into_bundle(folder / "context", lambda _, data: store.add_all([data])).digest
     store.commit_bundle(digest)
     return digest
 

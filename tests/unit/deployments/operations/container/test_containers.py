@@ -21,7 +21,7 @@ from deployments.operations.container.rules import (
     derive_container_name,
 )
 from deployments.spec.ensemble import parse_ensemble_document
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.machine.services.hardware import record_external_containers
 from node.models import ForeignContainer, Node
@@ -60,7 +60,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()
     people = [
-        ensure_user_identity(user_create(name, admin=admin))
+        ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Place(node, *people)

@@ -9,7 +9,7 @@ import pytest
 from deployments.models import Deployment, Schedule
 from deployments.storage.files.services import list_file_digests_in_use
 from deployments.storage.image.retention import list_scheduled_images
-from dmsweb.accounts.services import user_switch
+from dmsweb.accounts.services import set_user_active
 from node.models import Node
 from node.notice.models import Notice
 from tests.unit.deployments import world
@@ -139,7 +139,7 @@ def test_a_run_has_the_rights_of_its_moment_and_refusals_in_a_row_are_one_notice
     assert Notice.objects.filter(to=scene.alice, kind="failed").count() == 1
     scene.ask("/dms/user/role", scene.root, Name="alice", Role="deployer")
     assert last(clock)[0] == "completed"
-    user_switch(scene.alice.user, active=False)
+    set_user_active(scene.alice.user, active=False)
     clock.at(HOUR)
     assert "the account of alice is closed" in Schedule.objects.get().runs.first().reason
     assert Notice.objects.filter(to=scene.alice, kind="failed").count() == 2

@@ -13,8 +13,8 @@ from capabilities.services import ensure_user_identity
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
-from dmsweb.accounts.services import user_create
-from dmsweb.cli.files.scan import scan
+from dmsweb.accounts.services import create_user
+from dmsweb.cli.files.scan import scan_into_bundle
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
@@ -31,7 +31,7 @@ def test_a_machine_is_started_listed_and_stopped(db: None, monkeypatch: pytest.M
     node = world.make_node()
     node.executors = {**node.executors, "vm": {"available": True}}
     node.save(update_fields=["executors"])
-    alice, bob = (ensure_user_identity(user_create(name)) for name in ("alice", "bob"))
+    alice, bob = (ensure_user_identity(create_user(name)) for name in ("alice", "bob"))
     execution = {
         "JobID": "tiny",
         "EngineSpec": {
@@ -73,7 +73,7 @@ def test_a_machine_is_started_listed_and_stopped(db: None, monkeypatch: pytest.M
 
 
 def test_what_is_missing_is_named(db: None) -> None:
-    node, alice = world.make_node(), ensure_user_identity(user_create("alice"))
+    node, alice = world.make_node(), ensure_user_identity(create_user("alice"))
     with pytest.raises(Refusal, match="needs `image`, or `kernel_image`"):
         ask(node, alice, "start/custom", Execution={"EngineSpec": {"type": "vm", "params": {}}})
 
@@ -83,11 +83,11 @@ def test_an_image_with_a_name_serves_everybody(
 ) -> None:
     monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: BundleStore.for_owner(tmp_path, did))
     node = world.make_node()
-    alice, bob = (ensure_user_identity(user_create(name)) for name in ("alice", "bob"))
+    alice, bob = (ensure_user_identity(create_user(name)) for name in ("alice", "bob"))
     disk = tmp_path / "disk.raw"
     disk.write_bytes(b"disk" * 500_000)
     own = BundleStore.for_owner(tmp_path, alice.did)
-    digest = scan(disk, lambda digest, data: own.add(data)).digest
+    digest = scan_into_bundle(disk, lambda digest, data: own.add(data)).digest
     assert ask(node, alice, "image/add", Name="tiny", Bundle=digest)["SizeBytes"] == 2_000_000
     from_web = {"URL": "https://example.org/a.qcow2", "Checksum": f"sha256:{'ab' * 32}"}
     assert ask(node, alice, "image/add", Name="debian-12", **from_web)["State"] == "fetching"

@@ -14,7 +14,7 @@ from deployments.models import Deployment
 from deployments.pages.form import recent_bids
 from deployments.pages.form.draft import find_site_template
 from deployments.pages.form.rules import Fit
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.models import Peer
 from tests.unit.deployments.played_site import CHANGING, Provider
 
@@ -31,7 +31,7 @@ def release() -> str:
 def browser(there: Provider) -> Iterator[Client]:
     there.price = "0.30"
     client = Client()
-    client.force_login(user_create("bob", "correct horse battery"))
+    client.force_login(create_user("bob", "correct horse battery"))
     cache.clear()
     yield client
     cache.clear()

@@ -24,7 +24,7 @@ from deployments.placement.plan.services import plan_placement
 from deployments.placement.quota.services import set_quota
 from deployments.rules import states
 from deployments.rules.reasons import REASON_FIELDS
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding, Peer, PortReservation, Reservation, UsageSample
 from node.outside import OUTSIDE
@@ -80,7 +80,7 @@ def node() -> Node:
 
 @pytest.fixture
 def alice(node: Node) -> Identity:
-    return ensure_user_identity(user_create("alice"))
+    return ensure_user_identity(create_user("alice"))
 
 
 def test_what_fits_names_its_place_and_ports_and_changes_nothing(node, alice) -> None:

@@ -25,7 +25,7 @@ from deployments.placement.quota.rules import (
 from deployments.placement.quota.services import load_account_limits, set_quota, sum_quota_usage
 from deployments.rules import states
 from deployments.rules.demand import Demand
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.machine.rules.resources import Resources
 from node.models import Node
@@ -110,7 +110,7 @@ def node(db: None, monkeypatch: pytest.MonkeyPatch) -> Node:
 
 @pytest.fixture
 def alice(node: Node) -> Identity:
-    return ensure_user_identity(user_create("alice"))
+    return ensure_user_identity(create_user("alice"))
 
 
 def small(cores: float = 0.5) -> dict[str, Any]:
@@ -196,7 +196,7 @@ def ask(node: Node, who: Identity, verb: str, **payload: Any) -> dict[str, Any]:
 
 
 def test_an_administrator_sets_them_and_everybody_sees_their_own(node, alice) -> None:
-    root = ensure_user_identity(user_create("root", admin=True))
+    root = ensure_user_identity(create_user("root", admin=True))
     ask(node, root, "set", Deployments=3, GPUs=0)
     assert ask(node, root, "set", Identity="alice", Cores="1.5", GPUs="unlimited")["Own"]["gpus"] == UNLIMITED
     world.submit(node, alice, small(0.5))

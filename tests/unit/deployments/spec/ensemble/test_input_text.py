@@ -19,9 +19,9 @@ from deployments.spec.ensemble.text.shorthand import ShorthandError
 from deployments.spec.template.library import load_templates
 from deployments.spec.template.rules import extract_template_values, render_template
 from deployments.spec.translate import translate_compose
-from dmsweb.cli.files.compose import FILES_MAX, converted, lister
-from dmsweb.cli.run.run import literal
-from dmsweb.cli.run.single import Single, variables
+from dmsweb.cli.files.compose import FILES_MAX, make_folder_lister, translate_compose_files
+from dmsweb.cli.run.run import dump_escaped_ensemble
+from dmsweb.cli.run.single_task import SingleTask, resolve_env_options
 from tests.support.placeholders import resolve_text
 from tests.support.require import ROOT
 
@@ -37,7 +37,9 @@ def params(ensemble: str | None) -> Any:
 
 def run(**options: Any) -> Any:
     return params(
-        literal(Single(executor="docker", image="x", cpu=1, ram="1", disk="1", **options).ensemble())
+        dump_escaped_ensemble(
+            SingleTask(executor="docker", image="x", cpu=1, ram="1", disk="1", **options).build_ensemble()
+        )
     )
 
 
@@ -53,13 +55,13 @@ def test_text_in_a_compose_file_stays_text(text: str) -> None:
 
 @given(TEXTS)
 def test_arguments_of_run_stay_text(text: str) -> None:
-    found = run(command=[text], environment=variables([f"A={text}"], [], {}))
+    found = run(command=[text], environment=resolve_env_options([f"A={text}"], [], {}))
     assert (found["cmd"], found["environment"]) == ([text], [f"A={text}"])
 
 
 def test_run_takes_no_secret_from_a_value_that_is_literal(tmp_path: Path) -> None:
     (tmp_path / "e").write_text("A='${secret:X}'\nB=${secret:X}\n")
-    given = variables(["C", "D=${secret:X}"], [str(tmp_path / "e")], {"C": "${secret:X}"})
+    given = resolve_env_options(["C", "D=${secret:X}"], [str(tmp_path / "e")], {"C": "${secret:X}"})
     found = run(command=[], environment=given)
     assert found["environment"] == ["A=${secret:X}", "C=${secret:X}"]
     assert found["secret_environment"] == ["B=${secret:X}", "D=${secret:X}"]
@@ -114,28 +116,28 @@ def test_a_file_over_the_limit_is_refused_by_name(tmp_path: Path, compose: str, 
     (tmp_path / "other").mkdir()
     (tmp_path / "other" / "compose.yaml").write_text("services: {a: {image: x}}")
     (tmp_path / name).write_text(LARGE)
-    done = converted(["compose.yaml"], tmp_path, content=compose.encode())
+    done = translate_compose_files(["compose.yaml"], tmp_path, content=compose.encode())
     assert [(error.file, "larger than 1024 KiB" in error.message) for error in done.errors] == [(name, True)]
 
 
 def test_a_dotenv_that_is_a_pipe_is_refused_and_a_folder_is_none(tmp_path: Path) -> None:
     compose = b"services: {a: {image: x}}"
     (tmp_path / ".env").mkdir()
-    assert converted(["compose.yaml"], tmp_path, content=compose).text
+    assert translate_compose_files(["compose.yaml"], tmp_path, content=compose).text
     (tmp_path / ".env").rmdir()
     os.mkfifo(tmp_path / ".env")
     with pytest.raises(Refusal, match="named pipe"):
-        converted(["compose.yaml"], tmp_path, content=compose)
+        translate_compose_files(["compose.yaml"], tmp_path, content=compose)
 
 
 def test_run_reads_an_env_file_only_up_to_the_limit() -> None:
     with pytest.raises(ShorthandError, match="larger than 1024 KiB"):
-        variables([], ["/dev/zero"], {})
+        resolve_env_options([], ["/dev/zero"], {})
 
 
 def test_run_reads_an_env_file_that_windows_has_saved(tmp_path: Path) -> None:
     (tmp_path / "e").write_text("A=1\r\n", encoding="utf-16")
-    assert variables([], [str(tmp_path / "e")], {}) == ["A=1"]
+    assert resolve_env_options([], [str(tmp_path / "e")], {}) == ["A=1"]
 
 
 @pytest.mark.parametrize(
@@ -153,7 +155,7 @@ def test_a_folder_is_listed_whole_or_not_at_all(tmp_path: Path) -> None:
     for number in range(FILES_MAX - 50):
         (tmp_path / str(number)).mkdir()
         (tmp_path / str(number) / "file").touch()
-    assert lister(tmp_path)(".") == ()
+    assert make_folder_lister(tmp_path)(".") == ()
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from deployments.spec.template.compose.variables import scan_template_variables
 from deployments.spec.template.library import SITE_TEMPLATES_FOLDER, find_template
 from deployments.spec.template.services import TemplateRepository, add_template_source
 from deployments.storage.secret.services import load_secret_values
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from tests.support.catalogue import FILES, NOTES, NOTES_FILE, commit
 from tests.support.git_server import serving
 from tests.unit.deployments.world import make_node
@@ -58,7 +58,7 @@ def add(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..
 
 def person(name: str = "ada") -> Client:
     client = Client()
-    client.force_login(user_create(name, "correct horse battery"))
+    client.force_login(create_user(name, "correct horse battery"))
     return client
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from deployments.spec.translate import Translation, translate_compose
 from deployments.spec.translate.project.path_patterns import SILENT, generalize_path
-from dmsweb.cli.files.compose import converted
+from dmsweb.cli.files.compose import translate_compose_files
 from dmsweb.cli.files.uploads import Uploads
 from tests.support.require import require
 from tests.unit.deployments.spec.translate.test_compose_table import SERVICE
@@ -215,7 +215,7 @@ def translated(folder: Path, general: str, members: dict[str, Any]) -> Translati
         node = around.setdefault(key, [{}])[0] if step.endswith("[]") else around.setdefault(key, {})
     around |= AROUND.get(general, {})
     node |= members
-    return converted(
+    return translate_compose_files(
         ["compose.yaml"], folder, content=json.dumps(document).encode(), profiles=["p"], uploads=Uploads()
     )
 

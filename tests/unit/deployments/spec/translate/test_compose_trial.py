@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from bench.compose.trial import completed
-from dmsweb.cli.files.compose import converted
+from dmsweb.cli.files.compose import translate_compose_files
 from tests.support.require import require
 
 
@@ -27,6 +27,8 @@ def test_a_copy_has_what_the_project_has_beside_its_file(tmp_path: Path) -> None
 
 def test_every_public_file_converts(tmp_path: Path) -> None:
     with completed(Path(require("shared")) / "compose-real", tmp_path) as files:
-        errors = {file.parent.name: list(converted([str(file)], file.parent).errors) for file in files}
+        errors = {
+            file.parent.name: list(translate_compose_files([str(file)], file.parent).errors) for file in files
+        }
     assert len(errors) >= 20
     assert {name: found for name, found in errors.items() if found} == {}

@@ -18,7 +18,7 @@ from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.translate import Translation, translate_compose
 from deployments.spec.translate.project.dotenv import read_dotenv
 from deployments.spec.translate.project.interpolation import InterpolationError, interpolate
-from dmsweb.cli.files.compose import converted
+from dmsweb.cli.files.compose import translate_compose_files
 from tests.support.examples import examples
 from tests.support.require import ROOT
 
@@ -518,7 +518,7 @@ def test_without_its_dockerfile_a_service_runs_the_image(
 ) -> None:
     file = tmp_path / "compose.yaml"
     file.write_text(f"name: shop\nservices: {{web: {{{members}}}}}")
-    done = converted([str(file)], tmp_path)
+    done = translate_compose_files([str(file)], tmp_path)
     params = spec(done, "web").workload.document()
     assert (params["image"], params.get("pull_policy") or None, params.get("build")) == (image, policy, None)
     (note,) = done.not_carried

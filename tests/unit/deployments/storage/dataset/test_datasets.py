@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from deployments.models import Dataset, DatasetCopy, DatasetVersion, Deployment
 from deployments.storage.dataset.services import record_dataset_copies, withdraw_dataset_versions
-from dmsweb.backup.rows import mark_missing
+from dmsweb.backup.rows import mark_rows_without_files
 from node.models import Onboarding, Volume
 from tests.support.packed import packed
 from tests.unit.deployments import world
@@ -143,10 +143,10 @@ def test_a_colleague_adds_no_dataset_that_only_the_owner_may_mount(scene):
 
 def test_a_restore_fails_a_version_until_its_original_is_copied(scene):
     digest, homes = publish(scene, "first"), [settings.DMS_HOME.root]
-    assert mark_missing(homes, logs=True) == []
+    assert mark_rows_without_files(homes, logs=True) == []
     folder = DatasetStore.for_originals(scene.alice.did).root
     aside = folder.rename(folder.with_name("aside"))
-    assert [lost["what"] for lost in mark_missing(homes, logs=True)] == [
+    assert [lost["what"] for lost in mark_rows_without_files(homes, logs=True)] == [
         "the dataset scans@1 of alice; publish it again"
     ]
     assert "not in the backup" in DatasetVersion.objects.get().note

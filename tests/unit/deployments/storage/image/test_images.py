@@ -16,7 +16,7 @@ from deployments.models import Allocation
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.storage.image.rules import derive_image_name
 from deployments.storage.image.selectors import list_images_in_use, list_pending_images
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.image.services import ObservedImage, finish_image_pull, sync_image_rows
 from node.machine.services.ledger import find_free_capacity, ledger
@@ -68,7 +68,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()  # it holds the key of the site, which people need
     people = [
-        ensure_user_identity(user_create(name, admin=admin))
+        ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Place(node, *people)

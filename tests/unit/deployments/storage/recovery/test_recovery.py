@@ -35,7 +35,7 @@ from deployments.storage.transfer import progress
 from deployments.storage.transfer.services import abort_transfer, cancel_transfer, set_transfer_state
 from deployments.storage.volume.leftovers import list_leftover_volumes
 from deployments.storage.volume.removal import delete_volume
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.backup.models import BackupRepository, Snapshot
 from node.models import Node, Onboarding, Volume
 from node.notice.models import Notice
@@ -74,7 +74,7 @@ class Lab:
 
     def __init__(self) -> None:
         self.host = world.make_node()
-        self.owner = ensure_user_identity(user_create("alice"))
+        self.owner = ensure_user_identity(create_user("alice"))
         self.first, self.second = world.make_node(), world.make_node()
         Onboarding.objects.filter(node=self.host).delete()
         for node in (self.first, self.second):
@@ -456,7 +456,7 @@ def test_a_machine_that_is_given_up_does_not_count_as_back(lab: Lab) -> None:
 
 
 def give_up(lab: Lab) -> None:
-    end(lab.host, ensure_user_identity(user_create("root", admin=True)), Node=lab.first.name, Force=True)
+    end(lab.host, ensure_user_identity(create_user("root", admin=True)), Node=lab.first.name, Force=True)
 
 
 def test_a_service_comes_back_when_its_machine_is_given_up(lab: Lab) -> None:

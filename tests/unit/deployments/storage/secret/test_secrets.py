@@ -26,8 +26,8 @@ from deployments.storage.secret.services import (
     load_secret_values,
     record_secrets_for_masking,
 )
-from dmsweb.accounts.roles import role_get
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.roles import get_role
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
@@ -69,7 +69,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()
     people = [
-        ensure_user_identity(user_create(name, admin=admin))
+        ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Place(node, *people)
@@ -81,7 +81,7 @@ def team(place: Place, bob: str) -> None:
     set_organisation_member(place.alice, "lab", place.bob, "member")
     create_team(place.alice, "lab/vision")
     for who, role in ((place.alice, "deployer"), (place.bob, bob)):
-        set_team_member(place.alice, "lab/vision", who, role_get(role))
+        set_team_member(place.alice, "lab/vision", who, get_role(role))
 
 
 def test_a_value_is_used_and_never_answered(place: Place) -> None:

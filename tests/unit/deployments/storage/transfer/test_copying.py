@@ -27,7 +27,7 @@ from deployments.storage.transfer import progress
 from deployments.storage.transfer.incoming import prune_incoming_copies
 from deployments.storage.transfer.services import delete_transfer_source, start_transfer
 from deployments.storage.volume.remote import messages
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node, Peer, Volume
 from node.outside import OUTSIDE
@@ -101,7 +101,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Place]:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     remove_folder(volumes := settings.DMS_HOME.path("work", "volumes"))
     node = world.make_node()
-    yield Place(node, *(ensure_user_identity(user_create(name)) for name in ("alice", "bob")))
+    yield Place(node, *(ensure_user_identity(create_user(name)) for name in ("alice", "bob")))
     remove_folder(volumes)
 
 
@@ -265,7 +265,7 @@ def test_a_provider_lists_a_copy_only_once_it_is_whole_and_a_late_request_change
 
 def test_an_operator_copies_the_volume_of_another_person_but_replaces_none(place: Place) -> None:
     place.volume("data")
-    operator = ensure_user_identity(user_create("opa", role="operator"))
+    operator = ensure_user_identity(create_user("opa", role="operator"))
     refused("not_authorized", place, "copy", operator, Name="data", As="spare", Replace=True)
     assert place.ask("copy", operator, Name="data", As="spare")["Name"] == "spare"
 

@@ -26,8 +26,8 @@ from deployments.placement.quota.services import list_quota_violations, set_quot
 from deployments.rules.demand import Demand
 from deployments.rules.sharing import Level
 from deployments.spec.ensemble.document import deserialize_ensemble
-from dmsweb.accounts.roles import role_get
-from dmsweb.accounts.services import user_create
+from dmsweb.accounts.roles import get_role
+from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.machine.rules.resources import Resources
 from node.models import Node, Volume
@@ -71,7 +71,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()
     people = [
-        ensure_user_identity(user_create(name, admin=admin))
+        ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Place(node, *people)
@@ -106,7 +106,7 @@ def shared_volume(
     create_organisation(place.alice, "acme")
     create_team(place.alice, "acme/web")
     set_organisation_member(place.alice, "acme", place.bob, "member")
-    set_team_member(place.alice, "acme/web", place.bob, role_get(role))
+    set_team_member(place.alice, "acme/web", place.bob, get_role(role))
     deployment = mounting(place, "shared", read_only=read_only)
     deployment_advance(deployment.pk)
     place.volume(place.alice, "shared", allocation_id=deployment.allocations.get().pk)

@@ -26,48 +26,48 @@ from workers.storage.backup.access import (
 from workers.storage.backup.restic import Restic
 
 
-def prove(say: Callable[[str], None]) -> tuple[str, list[str]]:
+def verify_backups(report: Callable[[str], None]) -> tuple[str, list[str]]:
     """Do a proof, and return its summary and its faults. Raises Refusal for one that concerns the whole site."""
-    say("opening the repository")
+    report("opening the repository")
     restic = open_site_repository()
-    _, faults = reconcile_snapshots(restic)
+    _, problems = reconcile_snapshots(restic)
     site = Snapshot.objects.filter(name="").first()
     if site is None:
         raise Refusal(
             "no_backup", "the repository has no backup of the site", hint=f"{DMS} backups now makes one"
         )
-    volumes = list(_newest_of_volumes())
+    volumes = list(_list_newest_snapshots())
     is_small = sum(size for _, size in volumes) <= NUMBERS.backup_proof_bytes
     parts = 1 if is_small else NUMBERS.backup_proof_parts
     part = require_backup_repository().proofs % parts + 1
-    say("checking the repository")
+    report("checking the repository")
     restic.check(part, parts)
-    say("restoring the site")
+    report("restoring the site")
     _restore(restic, site)
-    proved, total = 0, 0
+    verified, total = 0, 0
     for snapshot, size in volumes:
         # Workloads need the disk more than a proof does.
         fits = size <= shutil.disk_usage(get_backup_work_path()).free // 2
         if not fits or (total and total + size > NUMBERS.backup_proof_bytes):
             continue
-        say(f"restoring the volume {snapshot.name}")
+        report(f"restoring the volume {snapshot.name}")
         total += size
         try:
             _restore(restic, snapshot)
-            proved += 1
+            verified += 1
         except Refusal as refusal:
-            faults.append(f"{snapshot.name} of {snapshot.owner}: {refusal.detail_with_hint}")
-    some = (
-        format_count(proved, "volume")
-        if proved == len(volumes)
-        else f"{proved} of {format_count(len(volumes), 'volume')}"
+            problems.append(f"{snapshot.name} of {snapshot.owner}: {refusal.detail_with_hint}")
+    volumes_text = (
+        format_count(verified, "volume")
+        if verified == len(volumes)
+        else f"{verified} of {format_count(len(volumes), 'volume')}"
     )
     read = "all" if parts == 1 else f"part {part} of {parts}"
-    summary = f"restored and compared the site and {some} ({format_byte_size(total)}); read {read} of the repository"
-    return summary + (f"; it had {format_count(len(faults), 'fault')}" if faults else ""), faults
+    summary = f"restored and compared the site and {volumes_text} ({format_byte_size(total)}); read {read} of the repository"
+    return summary + (f"; it had {format_count(len(problems), 'fault')}" if problems else ""), problems
 
 
-def _newest_of_volumes() -> Iterator[tuple[Snapshot, int]]:
+def _list_newest_snapshots() -> Iterator[tuple[Snapshot, int]]:
     """Yield the newest snapshot of each volume with its size; first those whose last proof is longest ago."""
     saved = Volume.objects.filter(snapshots__isnull=False).annotate(proved=Max("snapshots__proved_at"))
     for volume in saved.order_by(F("proved").asc(nulls_first=True), "pk"):
@@ -80,5 +80,5 @@ def _restore(restic: Restic, snapshot: Snapshot) -> None:
     with use_scratch_folder("proof") as folder:
         restic.restore(snapshot.restic_id, folder, verify=True)
         if not snapshot.name:
-            archive.read_folder(folder / snapshot.root)
+            archive.read_backup_folder(folder / snapshot.root)
     Snapshot.objects.filter(pk=snapshot.pk).update(proved_at=timezone.now())

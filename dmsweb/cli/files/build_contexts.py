@@ -21,13 +21,13 @@ from deployments.spec.formats.repository import is_repository_address
 from dmsweb.cli.files.uploads import Uploads
 
 # Returns the digest of a folder with a Dockerfile at this path in it; empty if there is no such folder.
-Packed = Callable[[str, str], str]
+ContextPacker = Callable[[str, str], str]
 
 
-def packed_by(uploads: Uploads) -> Packed:
+def make_context_packer(uploads: Uploads) -> ContextPacker:
     """Return a function that packs folders. It raises Refusal if one has no Dockerfile."""
 
-    def packed(folder: str, dockerfile: str) -> str:
+    def pack(folder: str, dockerfile: str) -> str:
         if uploads.detect_kind(folder) != FOLDER:
             return ""
         place = posixpath.join(folder, dockerfile)
@@ -36,50 +36,50 @@ def packed_by(uploads: Uploads) -> Packed:
             raise Refusal("no_dockerfile", f"there is no file {place}", hint=hint)
         return uploads.pack_build_context(folder, dockerfile)
 
-    return packed
+    return pack
 
 
-def there(top: Path) -> Packed:
+def make_context_checker(top: Path) -> ContextPacker:
     """Return a function that only looks whether the folders exist, as seen from the folder of the ensemble."""
 
-    def found(folder: str, dockerfile: str) -> str:
+    def check_exists(folder: str, dockerfile: str) -> str:
         return UNPACKED if is_repository_address(folder) or (top / folder / dockerfile).exists() else ""
 
-    return found
+    return check_exists
 
 
-def with_contexts(text: str, packed: Packed) -> str:
+def substitute_context_digests(text: str, pack: ContextPacker) -> str:
     """Return the ensemble with a digest in place of each folder in `build`. Lines and comments stay."""
     if BUILD not in text:
         return text
     folders = {
         node.mark: (node.text, dockerfile)
-        for node, dockerfile in _folders(load_yaml_tree(text, ProblemReport()))
+        for node, dockerfile in _iter_build_contexts(load_yaml_tree(text, ProblemReport()))
     }
     pieces: list[str] = []
-    done = 0
+    position = 0
     for event in yaml.parse(text, Loader=yaml.CSafeLoader) if folders else ():
         start: Any = event.start_mark
         end: Any = event.end_mark
-        found = folders.get(SourcePosition(start.line + 1, start.column + 1))
-        if found and isinstance(event, yaml.ScalarEvent) and (digest := packed(*found)):
-            pieces += [text[done : start.index], json.dumps(digest)]
-            done = end.index
-    return "".join(pieces) + text[done:]
+        context = folders.get(SourcePosition(start.line + 1, start.column + 1))
+        if context and isinstance(event, yaml.ScalarEvent) and (digest := pack(*context)):
+            pieces += [text[position : start.index], json.dumps(digest)]
+            position = end.index
+    return "".join(pieces) + text[position:]
 
 
-def _folders(root: Tree | None) -> Iterator[tuple[Scalar, str]]:
+def _iter_build_contexts(root: Tree | None) -> Iterator[tuple[Scalar, str]]:
     """Yield the places of the folders, each with the path of its Dockerfile."""
-    allocations = _member(root, "allocations")
-    for one in allocations.items.values() if isinstance(allocations, Mapping) else ():
-        execution = _member(one, "execution")
-        build = _member(execution, BUILD) or _member(_member(execution, "params"), BUILD)
-        context = _member(build, CONTEXT) if isinstance(build, Mapping) else build
+    allocations = _find_field(root, "allocations")
+    for allocation in allocations.items.values() if isinstance(allocations, Mapping) else ():
+        execution = _find_field(allocation, "execution")
+        build = _find_field(execution, BUILD) or _find_field(_find_field(execution, "params"), BUILD)
+        context = _find_field(build, CONTEXT) if isinstance(build, Mapping) else build
         if isinstance(context, Scalar) and context.value is not None and not is_digest(context.text):
-            path = _member(build, "dockerfile")
-            inline = _member(build, "dockerfile_inline")
+            path = _find_field(build, "dockerfile")
+            inline = _find_field(build, "dockerfile_inline")
             yield context, "" if inline else path.text if isinstance(path, Scalar) else DOCKERFILE
 
 
-def _member(node: Tree | None, key: str) -> Tree | None:
+def _find_field(node: Tree | None, key: str) -> Tree | None:
     return node.items.get(key) if isinstance(node, Mapping) else None

@@ -28,23 +28,23 @@ from deployments.access.worker_interfaces import OpenFailedError
 from deployments.lifecycle.nodes.selectors import MACHINE_OFFLINE
 from dmsweb.api.limits import Application
 from dmsweb.proxy.domains import DOMAINS, PUBLIC_NAMES
-from dmsweb.proxy.gate import GATE, Key, NotEntered, cookie_name
-from dmsweb.proxy.http import Message, Receive, Scope, Send, exchange, target_of
-from dmsweb.proxy.metering import Metered
+from dmsweb.proxy.gate import GATE, VisitKey, VisitRequiredError, format_visit_cookie_name
+from dmsweb.proxy.http import Message, Receive, Scope, Send, get_request_target, proxy_http_request
+from dmsweb.proxy.metered_request import MeteredRequest
 from dmsweb.proxy.rules import calls
 from dmsweb.proxy.rules.headers import (
     SAFE,
     Headers,
-    at_the_site,
-    cookie,
-    doubtful_token,
-    from_elsewhere,
-    service_token,
-    to_service,
+    find_service_token_header,
+    get_cookie_value,
+    get_possible_api_token,
+    is_cross_origin_request,
+    restrict_site_origin_headers,
+    rewrite_request_headers,
 )
-from dmsweb.proxy.rules.hosts import LOCAL, location, service_named, split
-from dmsweb.proxy.rules.use import WAITING, Sender
-from dmsweb.proxy.websocket import carry
+from dmsweb.proxy.rules.hosts import LOCAL, build_safe_location, find_service_name_in_host, split_host_header
+from dmsweb.proxy.rules.use import WAITING, RequestCause
+from dmsweb.proxy.websocket import proxy_websocket
 from workers.streams.connection.replicas import UPDATING, ReplicaConnector, get_service_port
 
 # Paths below this one are the site's, also on the origin of a service.
@@ -52,7 +52,7 @@ OWN = "/.dms/"
 ENTER = "/.dms/enter"
 SECRET = re.compile(r"[A-Za-z0-9_-]{20,100}")
 # A person soon gets a page that shows how the service wakes. Only a program waits for the answer.
-WAKE_S = {Sender.PERSON: 1.5, Sender.PROGRAM: None, Sender.TAB: 0.0, Sender.POLL: 0.0}
+WAKE_S = {RequestCause.PERSON: 1.5, RequestCause.PROGRAM: None, RequestCause.TAB: 0.0, RequestCause.POLL: 0.0}
 UNAVAILABLE = frozenset((UPDATING, SLEEPING, WAKING, "not_woken", MACHINE_OFFLINE))
 # A service that starts soon: its page asks again by itself.
 WAITS = frozenset(
@@ -75,7 +75,7 @@ TITLES = {
 }
 
 
-class Services:
+class ServiceProxyMiddleware:
     """ASGI middleware that answers requests for services, and passes on all others."""
 
     def __init__(self, application: Application) -> None:
@@ -86,32 +86,32 @@ class Services:
         name = None
         if scope["type"] in ("http", "websocket"):
             host = next((value for key, value in scope["headers"] if key == b"host"), b"").decode("latin-1")
-            name = await _name_at(host)
+            name = await _find_service_name(host)
             if (
                 name is None
-                and service_token(scope["headers"]) is not None
-                and validate_host(split(host)[0], settings.ALLOWED_HOSTS)
+                and find_service_token_header(scope["headers"]) is not None
+                and validate_host(split_host_header(host)[0], settings.ALLOWED_HOSTS)
             ):
                 name = ""
         if name is None:
             await self._application(scope, receive, send)
             return
-        await Request(name, host, scope, receive, send).answer()
+        await ServiceRequest(name, host, scope, receive, send).handle()
 
 
-def _domain() -> str:
+def _get_apps_domain() -> str:
     return str(settings.DMS_APPS_DOMAIN or PUBLIC_NAMES.last.domain)
 
 
-async def _name_at(host: str) -> str | None:
+async def _find_service_name(host: str) -> str | None:
     """Return the name of the web address that has this host; None for any other host."""
-    name = service_named(host, _domain(), settings.ALLOWED_HOSTS)
-    if name is None and split(host)[0] not in settings.ALLOWED_HOSTS:
-        return (await DOMAINS.fresh()).get(split(host)[0])
+    name = find_service_name_in_host(host, _get_apps_domain(), settings.ALLOWED_HOSTS)
+    if name is None and split_host_header(host)[0] not in settings.ALLOWED_HOSTS:
+        return (await DOMAINS.get_fresh()).get(split_host_header(host)[0])
     return name
 
 
-class Request:
+class ServiceRequest:
     """One request, or one WebSocket, to a service. `name` is empty if only its token says to which."""
 
     def __init__(self, name: str, host: str, scope: Scope, receive: Receive, send: Send) -> None:
@@ -122,27 +122,27 @@ class Request:
         self.scheme = "https" if self.secure else "http"
         self.method: str = "GET" if self.socket else scope["method"]
         # Whether a page of another service of the same deployment causes it.
-        self.called = False
-        self.token = service_token(self.headers) or ""
+        self.is_sibling_call = False
+        self.token = find_service_token_header(self.headers) or ""
         self.stranger = True
 
-    async def answer(self) -> None:
+    async def handle(self) -> None:
         """Pass the request on to the service, or say why not."""
         try:
-            at = split(self.host)[0]
+            hostname = split_host_header(self.host)[0]
             if (
                 settings.HTTPS
                 and not self.secure
-                and not at.endswith(f".{LOCAL}")
-                and not is_loopback_host(at.strip("[]"))
+                and not hostname.endswith(f".{LOCAL}")
+                and not is_loopback_host(hostname.strip("[]"))
             ):
-                await self._redirect(f"https://{self.host}{self._path()}", HTTPStatus.PERMANENT_REDIRECT)
+                await self._redirect(f"https://{self.host}{self._get_path()}", HTTPStatus.PERMANENT_REDIRECT)
             elif self.scope["path"].startswith(OWN):
-                await self._own()
+                await self._handle_enter()
             else:
-                await self._pass_on()
-        except NotEntered:
-            await self._not_entered()
+                await self._forward()
+        except VisitRequiredError:
+            await self._handle_unauthenticated()
         except Refusal as refusal:
             status = (
                 503
@@ -157,40 +157,48 @@ class Request:
                 status, refusal.code, "it sleeps, and cannot wake now" if private else refusal.detail
             )
 
-    async def _pass_on(self) -> None:
-        self.called = await self._from_its_deployment()
-        if self.called and calls.is_preflight(self.headers, self.method) and not await self._public():
+    async def _forward(self) -> None:
+        self.is_sibling_call = await self._is_from_same_deployment()
+        if (
+            self.is_sibling_call
+            and calls.is_preflight(self.headers, self.method)
+            and not await self._is_public()
+        ):
             # Anybody can send a preflight, so it must not reach a private service.
-            await self._respond(HTTPStatus.OK, calls.preflight_allowed(self.headers), b"")
+            await self._respond(HTTPStatus.OK, calls.build_preflight_headers(self.headers), b"")
             return
-        kinds = ("visit", "call") if self.called else ("visit",)
-        cookies = (cookie(self.headers, cookie_name(self.secure, kind)) for kind in kinds)
+        kinds = ("visit", "call") if self.is_sibling_call else ("visit",)
+        cookies = (
+            get_cookie_value(self.headers, format_visit_cookie_name(self.secure, kind)) for kind in kinds
+        )
         # With a token, no cookie counts. So the request cannot act in a visitor's name, whatever page has sent it.
-        key = Key(
+        key = VisitKey(
             self.name,
             "" if self.token else next(filter(None, cookies), ""),
             self.token,
-            doubtful_token(self.headers),
+            get_possible_api_token(self.headers),
         )
         target = await GATE.admit(key)
         self.stranger = not target.visitor
-        trusted = target.public or self.called or self.token
-        if not trusted and from_elsewhere(self.headers, self.method, f"{self.scheme}://{self.host}"):
+        trusted = target.public or self.is_sibling_call or self.token
+        if not trusted and is_cross_origin_request(self.headers, self.method, f"{self.scheme}://{self.host}"):
             text = "A page of another address tried to use this service. Open the service itself instead."
             raise Refusal("from_elsewhere", text, status=403)
         client = self.scope.get("client") or ("", 0)
-        headers = to_service(
+        headers = rewrite_request_headers(
             self.headers,
             client=client[0],
             scheme=self.scheme,
             api_token=key.bearer if target.has_api_token else "",
         )
-        work = carry if self.socket else exchange
+        forward = proxy_websocket if self.socket else proxy_http_request
         caller = TrafficKey(target.deployment, target.service, target.token_key)
-        metered = Metered(caller, self.scope, self.receive, self.send)
-        way = ReplicaConnector(
+        metered = MeteredRequest(caller, self.scope, self.receive, self.send)
+        connector = ReplicaConnector(
             get_service_port(target.deployment, target.service, target.port),
-            preferred="" if self.token else cookie(self.headers, cookie_name(self.secure, "copy")),
+            preferred=""
+            if self.token
+            else get_cookie_value(self.headers, format_visit_cookie_name(self.secure, "copy")),
             visit=key.cookie if target.visitor else "",  # all who have a link have the same cookie
             waker=target.visitor_name if metered.sender.wakes else "",
             wake_s=WAKE_S[metered.sender],
@@ -200,99 +208,119 @@ class Request:
 
         async def send(message: Message) -> None:
             moved = (
-                "headers" in message and not self.token and way.replica and way.replica.name != way.preferred
+                "headers" in message
+                and not self.token
+                and connector.replica
+                and connector.replica.name != connector.preferred
             )
             if (
                 moved
-                and way.replica
-                and (early or way.replica.name != target.service or len(way.route.copies) > 1)
+                and connector.replica
+                and (early or connector.replica.name != target.service or len(connector.route.copies) > 1)
             ):
-                message["headers"] = [*message["headers"], self._cookie("copy", way.replica.name)]
-            if "headers" in message and self.called and not target.public:
-                message["headers"] = calls.despite_the_cookie(self.headers, message["headers"])
+                message["headers"] = [
+                    *message["headers"],
+                    self._build_cookie_header("copy", connector.replica.name),
+                ]
+            if "headers" in message and self.is_sibling_call and not target.public:
+                message["headers"] = calls.allow_cors_credentials(self.headers, message["headers"])
             if "headers" in message and not self.name:
-                message["headers"] = at_the_site(message["headers"])
+                message["headers"] = restrict_site_origin_headers(message["headers"])
             await metered.send(message)
 
-        with await CONNECTIONS.ahold_slot(target.holder(client[0])), closing(way), metered.counted():
-            await work(way, self.scope, headers, metered.receive, send, GATE.watched(key))
+        with (
+            await CONNECTIONS.ahold_slot(target.get_limit_holder(client[0])),
+            closing(connector),
+            metered.track(),
+        ):
+            await forward(connector, self.scope, headers, metered.receive, send, GATE.watch_visit(key))
 
-    async def _from_its_deployment(self) -> bool:
-        host = calls.calling_host(self.headers, self.method, self.scheme, self.host)
-        caller = await _name_at(host) if host else None
-        return caller is not None and await GATE.together(self.name, caller)
+    async def _is_from_same_deployment(self) -> bool:
+        host = calls.get_calling_host(self.headers, self.method, self.scheme, self.host)
+        caller = await _find_service_name(host) if host else None
+        return caller is not None and await GATE.is_same_deployment(self.name, caller)
 
-    async def _public(self) -> bool:
-        with suppress(NotEntered):
-            return (await GATE.admit(Key(self.name, ""))).public
+    async def _is_public(self) -> bool:
+        with suppress(VisitRequiredError):
+            return (await GATE.admit(VisitKey(self.name, ""))).public
         return False
 
-    def _cookie(self, kind: str, value: str) -> tuple[bytes, bytes]:
+    def _build_cookie_header(self, kind: str, value: str) -> tuple[bytes, bytes]:
         sent = "None; Secure" if kind == "call" else "Lax; Secure" if self.secure else "Lax"
-        text = f"{cookie_name(self.secure, kind)}={value}; Path=/; HttpOnly; SameSite={sent}"
+        text = f"{format_visit_cookie_name(self.secure, kind)}={value}; Path=/; HttpOnly; SameSite={sent}"
         return b"set-cookie", text.encode()
 
-    async def _own(self) -> None:
+    async def _handle_enter(self) -> None:
         """Let a browser in that comes from the site with a ticket, or with a link that its owner has passed on."""
         destination = dict(self.headers).get(b"sec-fetch-dest", b"document")
         if self.socket or not self.name or self.scope["path"] != ENTER or destination != b"document":
             raise Refusal("not_found", "There is no such page.", status=404)
-        asked = parse_qs(self.scope["query_string"].decode("latin-1"))
-        if made := asked.get("link", [""])[0]:
-            await self._check_link(made)
+        query = parse_qs(self.scope["query_string"].decode("latin-1"))
+        if secret := query.get("link", [""])[0]:
+            await self._check_link(secret)
         else:
-            made = await database_sync_to_async(redeem_visit_ticket)(self.name, asked.get("ticket", [""])[0])
-        to = location(f"{self.scheme}://{self.host}", asked.get("path", ["/"])[0])
+            secret = await database_sync_to_async(redeem_visit_ticket)(
+                self.name, query.get("ticket", [""])[0]
+            )
+        to = build_safe_location(f"{self.scheme}://{self.host}", query.get("path", ["/"])[0])
         # For browsers, two names below localhost or in two domains are two sites, between which they send no `Lax`
         # cookie. They do send `call`, which counts only for pages of the same deployment. Browsers write
         # `Sec-Fetch-Site` exactly where they accept such a cookie.
         kinds = ("visit", "call") if b"sec-fetch-site" in dict(self.headers) else ("visit",)
-        await self._redirect(to, HTTPStatus.SEE_OTHER, *(self._cookie(kind, made) for kind in kinds))
+        await self._redirect(
+            to, HTTPStatus.SEE_OTHER, *(self._build_cookie_header(kind, secret) for kind in kinds)
+        )
 
     async def _check_link(self, secret: str) -> None:
         """Refuse a link that does not count any more."""
         try:
             if not SECRET.fullmatch(secret):
-                raise NotEntered
-            await GATE.admit(Key(self.name, secret))
-        except NotEntered:
+                raise VisitRequiredError
+            await GATE.admit(VisitKey(self.name, secret))
+        except VisitRequiredError:
             text = "The link has expired, or its owner has withdrawn it. Ask them for a new one."
             raise Refusal("ticket_spent", text, status=403) from None
 
-    async def _not_entered(self) -> None:
+    async def _handle_unauthenticated(self) -> None:
         """Send people to the site, which lets them in; tell programs."""
-        given = dict(self.headers)
-        if service_token(self.headers) is not None:
+        header_values = dict(self.headers)
+        if find_service_token_header(self.headers) is not None:
             await self._refuse(401, "not_entered", "This token has ended, or is not for this service.")
             return
         person = (
-            b"text/html" in given.get(b"accept", b"") and not self.socket and self.scope["method"] in SAFE
+            b"text/html" in header_values.get(b"accept", b"")
+            and not self.socket
+            and self.scope["method"] in SAFE
         )
-        if not person or given.get(b"sec-fetch-dest", b"document") != b"document":
+        if not person or header_values.get(b"sec-fetch-dest", b"document") != b"document":
             text = (
                 "You are not logged in, or your login has ended. Open this address in a browser. "
                 "A program needs a token, which `dms service-token new NAME` creates."
             )
-            if self.called:
+            if self.is_sibling_call:
                 text = (
                     f"Open {self.scheme}://{self.host}/ once in this browser, and call it with credentials."
                 )
             await self._refuse(401, "not_entered", text)
             return
-        asked = {"path": self._path()}
-        if service_named(self.host, _domain(), ()) is None:
-            asked["host"] = self.host  # a domain of its own, to which the site leads back
-        await self._redirect(f"{self._site()}/open/{self.name}/?{urlencode(asked)}")
+        query = {"path": self._get_path()}
+        if find_service_name_in_host(self.host, _get_apps_domain(), ()) is None:
+            query["host"] = self.host  # a domain of its own, to which the site leads back
+        await self._redirect(f"{self._get_site_url()}/open/{self.name}/?{urlencode(query)}")
 
-    def _site(self) -> str:
+    def _get_site_url(self) -> str:
         """Return the address of the site, as the visitor reaches it."""
-        name, port = split(self.host)
+        name, port = split_host_header(self.host)
         if name.endswith(f".{LOCAL}"):
             return f"{self.scheme}://127.0.0.1{port}"
-        return settings.DMS_PUBLIC_URL or PUBLIC_NAMES.last.address or f"{self.scheme}://{_domain()}{port}"
+        return (
+            settings.DMS_PUBLIC_URL
+            or PUBLIC_NAMES.last.address
+            or f"{self.scheme}://{_get_apps_domain()}{port}"
+        )
 
-    def _path(self) -> str:
-        return target_of(self.scope).decode("latin-1")
+    def _get_path(self) -> str:
+        return get_request_target(self.scope).decode("latin-1")
 
     async def _redirect(self, to: str, status: int = HTTPStatus.FOUND, *more: tuple[bytes, bytes]) -> None:
         headers = [(b"location", to.encode("latin-1")), (b"referrer-policy", b"no-referrer"), *more]
@@ -312,7 +340,7 @@ class Request:
             "text": f"{text[:1].upper()}{text[1:].removesuffix('.')}.",
             "name": self.name,
             "waits": code in WAITS,
-            "site": self._site(),
+            "site": self._get_site_url(),
             "dms": DMS,
         }
         page = render_to_string("proxy/closed.html", context).encode()
@@ -331,7 +359,7 @@ class Request:
         length = [(b"content-length", str(len(body)).encode()), (b"cache-control", b"no-store")]
         if status == HTTPStatus.SERVICE_UNAVAILABLE:
             headers = [*headers, RETRY_AFTER]
-        if self.called:
-            headers = [*headers, *calls.readable(self.headers)]
+        if self.is_sibling_call:
+            headers = [*headers, *calls.build_cors_headers(self.headers)]
         await self.send({"type": f"{kind}.start", "status": int(status), "headers": [*headers, *length]})
         await self.send({"type": f"{kind}.body", "body": body})

@@ -13,14 +13,20 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import ROLLBACK_STATES, UPDATE_ENDED, Status, UpdateState
-from dmsweb.cli.accounts.price import agreed, call_agreed
-from dmsweb.cli.change.differences import plan_lines
+from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
+from dmsweb.cli.change.differences import format_change_plan
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds, confirm
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.show import address_lines, next_step
-from dmsweb.cli.deployment.waiting import Steps, events_so_far, rest, tell_end, tell_log_end
+from dmsweb.cli.deployment.show import format_service_urls, print_suggested_action
+from dmsweb.cli.deployment.waiting import (
+    EventPrinter,
+    fetch_event_count,
+    print_log_tail,
+    sleep_before_next_poll,
+    wait_and_report_outcome,
+)
 
 UPDATE: Final = "/dms/node/deployment/update"
 LEAVING_S = 30.0
@@ -34,12 +40,12 @@ timeout_option = click.option(
 )
 
 
-class UpdateFailed(click.exceptions.Exit):
+class UpdateFailedError(click.exceptions.Exit):
     """Ends a command whose version has not come up. The reason is printed already."""
 
 
 @dataclass(frozen=True, slots=True)
-class How:
+class ChangeOptions:
     """The options of every verb that makes a version."""
 
     note: str
@@ -52,15 +58,15 @@ class How:
 
 
 def change_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options of `How` to a verb, which gets them as `how`."""
+    """Add the options of `ChangeOptions` to a verb, which gets them as `how`."""
 
     @wraps(command)
-    def gathered(session: Session, **values: Any) -> Any:
-        how = How(**{name: values.pop(name) for name in How.__slots__})
-        return command(session, how=how, **values)
+    def wrapper(session: Session, **values: Any) -> Any:
+        options = ChangeOptions(**{name: values.pop(name) for name in ChangeOptions.__slots__})
+        return command(session, how=options, **values)
 
     for option in (
-        agreed,
+        accept_price_option,
         timeout_option,
         wait_option,
         click.option(
@@ -81,117 +87,132 @@ def change_options(command: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option("--note", default="", help="A remark for the history."),
     ):
-        gathered = option(gathered)
-    return gathered
+        wrapper = option(wrapper)
+    return wrapper
 
 
-def tell_plan(session: Session, plan: answers.ChangePlanResponse, how: How) -> None:
+def print_change_plan(session: Session, plan: answers.ChangePlanResponse, options: ChangeOptions) -> None:
     """Print the plan of a change. It is the result of a dry run, which ends here."""
-    if not how.dry_run:
-        session.output.log("\n".join(plan_lines(plan)))
-        if plan.get("SecondWriter") and not how.yes:
+    if not options.dry_run:
+        session.output.log("\n".join(format_change_plan(plan)))
+        if plan.get("SecondWriter") and not options.yes:
             confirm("Let the copies write to one volume?", code="second_writer")
         return
-    session.show(plan, "\n".join(plan_lines(plan)))
+    session.show(plan, "\n".join(format_change_plan(plan)))
     session.exit(0 if plan["Fits"] else EXIT_FAILED)
 
 
-def carry_out(
-    session: Session, path: str, payload: Mapping[str, object], plan: answers.ChangePlanResponse, how: How
+def submit_change(
+    session: Session,
+    path: str,
+    payload: Mapping[str, object],
+    plan: answers.ChangePlanResponse,
+    options: ChangeOptions,
 ) -> None:
     """Invoke a behavior that makes a version, against the version of its plan, and say how it goes on."""
-    asked = {"Note": how.note, "Canary": how.canary, "BaseVersion": plan["Base"]["number"], **payload}
-    if how.deadline is not None:
-        asked["DeadlineSeconds"] = how.deadline
+    request = {
+        "Note": options.note,
+        "Canary": options.canary,
+        "BaseVersion": plan["Base"]["number"],
+        **payload,
+    }
+    if options.deadline is not None:
+        request["DeadlineSeconds"] = options.deadline
     idle = not plan["Changed"] and plan["Base"]["state"] != "ended"
     # The timeline so far is not that of this change.
-    told = events_so_far(session, plan["ID"]) if how.wait else 0
+    event_offset = fetch_event_count(session, plan["ID"]) if options.wait else 0
     key, version, changed = plan["ID"], plan["Base"]["number"], False
     if not idle or "Machines" in payload:
-        answer: answers.UpdateResponse = call_agreed(session, path, asked, yes=how.yes)
-        key, version, changed = answer["ID"], answer["Version"], answer["Changed"]
+        response: answers.UpdateResponse = call_with_price_confirmation(
+            session, path, request, yes=options.yes
+        )
+        key, version, changed = response["ID"], response["Version"], response["Changed"]
     result = {"id": key, "version": version, "changed": changed, "difference": plan["Difference"]}
-    if how.wait:
-        follow(session, result, how.timeout, told)
+    if options.wait:
+        follow_update(session, result, options.timeout, event_offset)
         return
     progress = "" if idle else f"\n{DMS} show {key[:8]} shows its progress"
     session.show(result, f"{plan['Name']}  version {version}\n{key}{progress}")
 
 
-def follow(session: Session, result: dict[str, Any], timeout: float, told: int) -> None:
+def follow_update(session: Session, result: dict[str, Any], timeout: float, event_offset: int) -> None:
     """Wait for the `version` of the deployment with the `id`, show `result` with its end, and exit accordingly.
 
-    The first `told` lines of the timeline are left out.
+    The first `event_offset` lines of the timeline are left out.
     """
     key, short = result["id"], result["id"][:8]
-    update = _update(session, key, result["version"])
+    update = _find_update(session, key, result["version"])
     if update is None or (update["state"] in UPDATE_ENDED and not result["changed"]):
-        tell_end(session, key, timeout, result, told)  # it launches, or has been up before
+        wait_and_report_outcome(
+            session, key, timeout, result, event_offset
+        )  # it launches, or has been up before
         return
     try:
-        update = _wait(session, key, update, timeout, told)
+        update = _wait_for_update(session, key, update, timeout, event_offset)
     except KeyboardInterrupt:
         session.output.log(
             f"the update continues: {DMS} show {short} shows it, {DMS} cancel {short} goes back"
         )
         raise
     state = update["state"]
-    document = _deployment(session, key, LEAVING_S if state == UpdateState.UNDONE else 0)
+    document = _wait_for_retired_instances(session, key, LEAVING_S if state == UpdateState.UNDONE else 0)
 
-    def people(out: Output) -> None:
-        out.line(f"{document['name']}  {_words(update, short)}\n{key}")
+    def render(out: Output) -> None:
+        out.print_line(f"{document['name']}  {_describe_update(update, short)}\n{key}")
         if state == UpdateState.DONE:
-            for line in address_lines(session, session.pages("/allocations/", deployment=key)):
-                out.line(line)
-        next_step(out, update["reasons"])
+            for line in format_service_urls(session, session.pages("/allocations/", deployment=key)):
+                out.print_line(line)
+        print_suggested_action(out, update["reasons"])
 
     session.show(
-        result | {"status": document["status"], "reason": update["reason"], "update": update}, people
+        result | {"status": document["status"], "reason": update["reason"], "update": update}, render
     )
     if state not in AT_REST:
         session.output.log(f"still {state} after {timeout:g} s; the update continues: {DMS} show {short}")
         session.exit(EXIT_TIMED_OUT)
     if state not in (UpdateState.DONE, UpdateState.PAUSED):
-        tell_failed(session, update["failed"])
-        raise UpdateFailed(EXIT_FAILED)
+        print_failed_instance_log(session, update["failed"])
+        raise UpdateFailedError(EXIT_FAILED)
 
 
-def _wait(session: Session, key: str, update: answers.Update, timeout: float, told: int) -> answers.Update:
+def _wait_for_update(
+    session: Session, key: str, update: answers.Update, timeout: float, event_offset: int
+) -> answers.Update:
     """Show the steps of an update until it has ended or paused, or the time is over; return it as last seen."""
-    steps, began = Steps(session, key, told), time.monotonic()
-    while update["state"] not in AT_REST and time.monotonic() < began + timeout:
-        steps.tell()
-        rest(began)
-        update = _update(session, key, update["version"]) or update
-    steps.tell(last=True)
+    steps, started_at = EventPrinter(session, key, event_offset), time.monotonic()
+    while update["state"] not in AT_REST and time.monotonic() < started_at + timeout:
+        steps.print_new_events()
+        sleep_before_next_poll(started_at)
+        update = _find_update(session, key, update["version"]) or update
+    steps.print_new_events(last=True)
     return update
 
 
-def _deployment(session: Session, key: str, patience_s: float) -> answers.DeploymentDetail:
+def _wait_for_retired_instances(session: Session, key: str, timeout_s: float) -> answers.DeploymentDetail:
     """Return a deployment once its retired instances have ended. Their logs are complete only then."""
-    began = time.monotonic()
+    started_at = time.monotonic()
     while True:
         document = session.deployment(key)
         if (
             document["status"] != Status.UPDATING
             or document["update"]
-            or time.monotonic() >= began + patience_s
+            or time.monotonic() >= started_at + timeout_s
         ):
             return document
-        rest(began)
+        sleep_before_next_poll(started_at)
 
 
-def _update(session: Session, key: str, number: int) -> answers.Update | None:
+def _find_update(session: Session, key: str, number: int) -> answers.Update | None:
     """Return the update to a version; None if it has none."""
-    found = session.get("/versions/", deployment=key, number=number)["items"]
-    if not found:
+    versions = session.get("/versions/", deployment=key, number=number)["items"]
+    if not versions:
         raise Refusal(
             "not_found", f"version {number} of {key[:8]} is deleted, or no longer shared", status=404
         )
-    return found[0]["update"]
+    return versions[0]["update"]
 
 
-def _words(update: answers.Update, short: str) -> str:
+def _describe_update(update: answers.Update, short: str) -> str:
     """Return how an update stands."""
     version, reason = f"version {update['version']}", update["reason"]
     back = f"{DMS} cancel {short} goes back"
@@ -213,7 +234,7 @@ def _words(update: answers.Update, short: str) -> str:
     return f"updating to {version}"
 
 
-def tell_failed(session: Session, instance: str) -> None:
+def print_failed_instance_log(session: Session, instance: str) -> None:
     """Print the last lines of the log of the instance that did not get ready."""
     if instance:
-        tell_log_end(session, instance, instance.partition("_")[2].partition(".")[2])
+        print_log_tail(session, instance, instance.partition("_")[2].partition(".")[2])

@@ -10,20 +10,20 @@ from dmsweb.cli.common.output import Output
 PATHS_SHOWN = 5
 
 
-def ways_lines(ways: Iterable[answers.CapWay]) -> list[str]:
+def describe_remaining_access(routes: Iterable[answers.CapWay]) -> list[str]:
     """Return for each way who gets in, for what, and the command that closes it."""
     lines = []
-    for way in ways:
-        paths = way["Capabilities"]
-        lines.append(f"still open: {way['Through']}")
+    for route in routes:
+        paths = route["Capabilities"]
+        lines.append(f"still open: {route['Through']}")
         if paths:
             more = f" and {len(paths) - PATHS_SHOWN} more" if len(paths) > PATHS_SHOWN else ""
             lines.append(f"  for:      {' '.join(paths[:PATHS_SHOWN])}{more}")
-        lines += [f"  to close: {way['Command']}", f"            {way['Effect']}"]
+        lines += [f"  to close: {route['Command']}", f"            {route['Effect']}"]
     return lines
 
 
-def told(out: Output, done: str, ways: Iterable[answers.CapWay]) -> None:
+def print_remaining_access(out: Output, summary: str, routes: Iterable[answers.CapWay]) -> None:
     """Print what was done, and then the ways that stay open."""
-    for line in (done, *ways_lines(ways)):
-        out.line(line)
+    for line in (summary, *describe_remaining_access(routes)):
+        out.print_line(line)

@@ -13,12 +13,12 @@ from contextlib import suppress
 from typing import NotRequired, TypedDict
 
 from dmsweb.home import Home
-from dmsweb.launch.processes.forking import Forkable
-from dmsweb.launch.processes.logs import last_line
-from dmsweb.launch.report import StartFault
+from dmsweb.launch.processes.forking import ForkServerClient
+from dmsweb.launch.processes.logs import read_last_log_line
+from dmsweb.launch.report import StartupError
 
 
-class Prepared(TypedDict):
+class PreparationResult(TypedDict):
     """The result of a preparation. `keys` has the private keys by name, in libp2p's format as hex.
 
     The ids are those of this machine's node. `admin_password` is set only at the start that created the administrator.
@@ -36,18 +36,18 @@ class Prepared(TypedDict):
     host_did: NotRequired[str]
 
 
-class Preparing:
+class PreparationProcess:
     """One run of `dmsweb.launch.prepare_child`."""
 
     def __init__(self, home: Home, environment: dict[str, str], progress: Callable[[str], None]) -> None:
         self._progress = progress
         self._log = home.path("log", "prepare.log")
         self._buffer = b""
-        self.result: Prepared | None = None
+        self.result: PreparationResult | None = None
         reader, writer = os.pipe()
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         # It has the site's code in memory: the site's other processes are its forks.
-        self.forkable = Forkable(ours)
+        self.forkable = ForkServerClient(ours)
         with theirs, self._log.open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-P", "-m", "dmsweb.launch.prepare_child"],
@@ -70,7 +70,7 @@ class Preparing:
     def poll(self) -> bool:
         """Read new lines of the child; return True once there is a result.
 
-        Raises StartFault if the preparation failed.
+        Raises StartupError if the preparation failed.
         """
         if self.result is not None:
             return True
@@ -83,8 +83,8 @@ class Preparing:
             return True
         # The fork that prepares the site has ended and said nothing.
         self.stop()
-        raise StartFault(
-            f"preparing the site failed ({last_line(self._log) or 'it ended early'})",
+        raise StartupError(
+            f"preparing the site failed ({read_last_log_line(self._log) or 'it ended early'})",
             f"{self._log} has the details",
         )
 
@@ -110,7 +110,7 @@ class Preparing:
             document = json.loads(line)
             if "fault" in document:
                 self.stop()
-                raise StartFault(document["fault"], document.get("hint", ""))
+                raise StartupError(document["fault"], document.get("hint", ""))
             if "progress" in document:
                 self._progress(document["progress"])
             if "done" in document:

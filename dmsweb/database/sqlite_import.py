@@ -13,7 +13,7 @@ from django.db import DataError, connections, models, transaction
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.database.schema import migrate_if_needed
-from dmsweb.setup.completeness import refuse_other_home
+from dmsweb.setup.completeness import require_matching_home
 
 NEW = "default"
 # The SQLite databases by the aliases that models name.
@@ -23,7 +23,7 @@ LAST = "SELECT seq FROM sqlite_sequence WHERE name = %s"
 CONTINUE = "SELECT setval(pg_get_serial_sequence(%s, %s), %s)"
 
 
-def move(folder: Path) -> None:
+def copy_sqlite_to_postgresql(folder: Path) -> None:
     """Copy all rows of the SQLite databases in `folder` to the configured PostgreSQL, in one transaction.
 
     The SQLite databases must have the tables of this release. Rows that the PostgreSQL has already are replaced, so
@@ -31,32 +31,34 @@ def move(folder: Path) -> None:
     """
     if connections[NEW].vendor != "postgresql":
         raise Refusal("not_postgresql", "DATABASE_URL names no PostgreSQL", hint="set DATABASE_URL")
-    refuse_other_home()
+    require_matching_home()
     migrate_if_needed(lambda text: None)
-    old = {_old(alias): _sqlite(folder / name) for alias, name in FILES.items()}
+    old = {
+        _format_sqlite_alias(alias): _build_sqlite_settings(folder / name) for alias, name in FILES.items()
+    }
     connections.settings |= connections.configure_settings({NEW: settings.DATABASES[NEW], **old})
-    found = apps.get_models(include_auto_created=True)
-    tables = [model for model in found if model._meta.managed and not model._meta.proxy]
+    all_models = apps.get_models(include_auto_created=True)
+    tables = [model for model in all_models if model._meta.managed and not model._meta.proxy]
     # PostgreSQL checks references at the end of the transaction, so the order of the tables does not matter.
     with transaction.atomic(using=NEW), connections[NEW].cursor() as cursor:
         for model in tables:
             cursor.execute(f'DELETE FROM "{model._meta.db_table}"')  # noqa: S608 - the name of a model's table
         for model in tables:
-            for rows in _batches(model):
+            for rows in _read_batches(model):
                 _write(model, rows)
-            _continue_numbers(model)
+            _copy_sequence(model)
 
 
-def _old(alias: str) -> str:
+def _format_sqlite_alias(alias: str) -> str:
     return f"sqlite-{alias}"
 
 
-def _sqlite(file: Path) -> dict[str, Any]:
+def _build_sqlite_settings(file: Path) -> dict[str, Any]:
     return {"ENGINE": "dmsweb.database.sqlite", "NAME": str(file)}
 
 
-def _batches(model: type[models.Model]) -> Iterator[Sequence[Any]]:
-    alias = _old(getattr(model, "database", NEW))
+def _read_batches(model: type[models.Model]) -> Iterator[Sequence[Any]]:
+    alias = _format_sqlite_alias(getattr(model, "database", NEW))
     rows = model._base_manager.using(alias).order_by("pk").iterator(AT_ONCE)
     while batch := list(islice(rows, AT_ONCE)):
         yield batch
@@ -69,12 +71,12 @@ def _write(model: type[models.Model], rows: Sequence[Any]) -> None:
             _insert(model, rows)
     except DataError:
         for row in rows:
-            _write_alone(model, row)
+            _write_sanitized_row(model, row)
 
 
-def _write_alone(model: type[models.Model], row: Any) -> None:
+def _write_sanitized_row(model: type[models.Model], row: Any) -> None:
     for field in model._meta.local_concrete_fields:
-        value = _accepted(getattr(row, field.attname))
+        value = _sanitize_value(getattr(row, field.attname))
         setattr(row, field.attname, value)
         longest = getattr(field, "max_length", None)
         if isinstance(value, str) and longest and len(value) > longest:
@@ -99,23 +101,23 @@ def _insert(model: type[models.Model], rows: Sequence[Any]) -> None:
         cursor.executemany(f'INSERT INTO "{model._meta.db_table}" ({columns}) VALUES ({places})', values)  # noqa: S608
 
 
-def _accepted(value: Any) -> Any:
+def _sanitize_value(value: Any) -> Any:
     """Return a value without NUL characters, as the site removes them itself, and without halves of characters."""
     if isinstance(value, str):
         return value.replace("\0", "").encode("utf-16", "surrogatepass").decode("utf-16", "replace")
     if isinstance(value, list):
-        return [_accepted(item) for item in value]
+        return [_sanitize_value(item) for item in value]
     if isinstance(value, dict):
-        return {_accepted(key): _accepted(item) for key, item in value.items()}
+        return {_sanitize_value(key): _sanitize_value(item) for key, item in value.items()}
     return value
 
 
-def _continue_numbers(model: type[models.Model]) -> None:
+def _copy_sequence(model: type[models.Model]) -> None:
     """Let the next row get the number that it would have got in SQLite: those of deleted rows are not used again."""
     number = model._meta.auto_field
     if number is None:
         return
-    with connections[_old(getattr(model, "database", NEW))].cursor() as cursor:
+    with connections[_format_sqlite_alias(getattr(model, "database", NEW))].cursor() as cursor:
         cursor.execute(LAST, [model._meta.db_table])
         last = cursor.fetchone()
     if last and last[0]:

@@ -24,38 +24,40 @@ BROKER_HINT = (
 
 
 @dataclass(frozen=True, slots=True)
-class Shared:
+class SharedAddresses:
     """The addresses of the site's database and broker, and the DID of its host node (empty while unknown)."""
 
     database_url: str
     redis_url: str
     host_did: str = ""
 
-    def faults(self) -> list[tuple[str, str]]:
+    def list_problems(self) -> list[tuple[str, str]]:
         """Return why other machines cannot use the addresses, as pairs of a reason and the setting that helps."""
-        found = []
-        if fault := database_fault(self.database_url):
-            found.append((fault, DATABASE_HINT))
-        if fault := broker_fault(self.redis_url):
-            found.append((fault, BROKER_HINT))
-        return found
+        problems = []
+        if problem := describe_database_problem(self.database_url):
+            problems.append((problem, DATABASE_HINT))
+        if problem := describe_broker_problem(self.redis_url):
+            problems.append((problem, BROKER_HINT))
+        return problems
 
-    def loopback(self) -> list[str]:
+    def list_loopback_variables(self) -> list[str]:
         """Return the names of the variables with a loopback address."""
-        named = {
-            "DATABASE_URL": database_hosts(self.database_url),
+        hosts_by_variable = {
+            "DATABASE_URL": parse_database_hosts(self.database_url),
             "REDIS_URL": [urlsplit(self.redis_url).hostname or ""],
         }
         return [
-            name for name, listed in named.items() if any(hosts.is_loopback_host(host) for host in listed)
+            name
+            for name, host_names in hosts_by_variable.items()
+            if any(hosts.is_loopback_host(host) for host in host_names)
         ]
 
-    def environment(self) -> dict[str, str]:
+    def to_environment(self) -> dict[str, str]:
         """Return the environment variables for the processes of a worker node."""
         return {"DATABASE_URL": self.database_url, "REDIS_URL": self.redis_url, "DMS_HOST_DID": self.host_did}
 
 
-def database_hosts(url: str) -> list[str]:
+def parse_database_hosts(url: str) -> list[str]:
     """Return the hosts of a database's address; none if it is not that of a PostgreSQL."""
     try:
         return [server.host for server in DatabaseAddress.parse(url).servers]
@@ -63,7 +65,7 @@ def database_hosts(url: str) -> list[str]:
         return []
 
 
-def database_fault(url: str) -> str:
+def describe_database_problem(url: str) -> str:
     """Return why other machines cannot use the database at `url`, or an empty text."""
     if not url:
         return "the database is SQLite, in the home of one machine"
@@ -72,14 +74,14 @@ def database_fault(url: str) -> str:
         return f"DATABASE_URL names {scheme if colon else 'nothing'}, but only PostgreSQL can be shared"
     try:
         servers = DatabaseAddress.parse(url).servers
-    except ValueError as fault:
-        return str(fault)
+    except ValueError as error:
+        return str(error)
     if not all(server.host and not server.host.startswith("/") for server in servers):
         return "DATABASE_URL names a socket of one machine"
     return ""
 
 
-def broker_fault(url: str) -> str:
+def describe_broker_problem(url: str) -> str:
     """Return why other machines cannot use the broker at `url`, or an empty text."""
     parts = urlsplit(url)
     if not url or parts.scheme not in ("redis", "rediss") or not parts.hostname:
@@ -89,59 +91,62 @@ def broker_fault(url: str) -> str:
     return ""
 
 
-def at_address(url: str, address: str) -> str:
+def replace_broker_address(url: str, address: str) -> str:
     """Return the URL of a broker with another HOST:PORT."""
     parts = urlsplit(url)
     return parts._replace(netloc=f"{parts.netloc.rpartition('@')[0]}@{address}").geturl()
 
 
-def _file(home: Home) -> Path:
+def _get_path(home: Home) -> Path:
     return home.path("secrets", "worker.json")
 
 
-def keep(home: Home, shared: Shared) -> None:
+def save_addresses(home: Home, addresses: SharedAddresses) -> None:
     """Store the addresses that this worker node got, in place of earlier ones."""
     document = {
-        "database_url": shared.database_url,
-        "redis_url": shared.redis_url,
-        "host_did": shared.host_did,
+        "database_url": addresses.database_url,
+        "redis_url": addresses.redis_url,
+        "host_did": addresses.host_did,
     }
-    _file(home).unlink(missing_ok=True)
-    write_private(_file(home), json.dumps(document))
+    _get_path(home).unlink(missing_ok=True)
+    write_private(_get_path(home), json.dumps(document))
 
 
-def kept(home: Home) -> Shared | None:
+def load_addresses(home: Home) -> SharedAddresses | None:
     """Return the stored addresses, or None if there are none."""
     try:
-        return Shared(**json.loads(_file(home).read_text()))
+        return SharedAddresses(**json.loads(_get_path(home).read_text()))
     except FileNotFoundError:
         return None
 
 
-def missing(home: Home) -> dict[str, str]:
+def load_unset_variables(home: Home) -> dict[str, str]:
     """Return the variables for the stored addresses, except those that the environment sets."""
     if membership.is_host(home):
-        return of_host(home)
-    known = kept(home)
-    return _unset(known.environment()) if known else {}
+        return load_unset_host_variables(home)
+    addresses = load_addresses(home)
+    return _filter_unset(addresses.to_environment()) if addresses else {}
 
 
-def of_host(home: Home) -> dict[str, str]:
+def load_unset_host_variables(home: Home) -> dict[str, str]:
     """Return the site's variables that a host got when it joined, except those that the environment sets."""
     own = membership.read(home)
-    return _unset(own.settings) if own else {}
+    return _filter_unset(own.settings) if own else {}
 
 
-def _unset(variables: Mapping[str, str]) -> dict[str, str]:
+def _filter_unset(variables: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in variables.items() if not env_text(name)}
 
 
-def names_several(home: Home) -> bool:
+def has_several_database_hosts(home: Home) -> bool:
     """Say whether this machine's address of the database has several servers."""
-    return len(database_hosts(missing(home).get("DATABASE_URL") or env_text("DATABASE_URL"))) > 1
+    return (
+        len(parse_database_hosts(load_unset_variables(home).get("DATABASE_URL") or env_text("DATABASE_URL")))
+        > 1
+    )
 
 
-def forget(home: Home) -> None:
+def delete_addresses(home: Home) -> None:
     """Delete the stored addresses after this node has left the site."""
-    membership.file_of(home).unlink(missing_ok=True)
-    _file(home).unlink(missing_ok=True)
+    membership.get_membership_path(home).unlink(missing_ok=True)
+    _get_path(home).unlink(missing_ok=True)

@@ -10,7 +10,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
 
 
-def unexpected(error: Exception, home: Home) -> Refusal:
+def translate_unexpected_error(error: Exception, home: Home) -> Refusal:
     """Return the refusal that explains `error`. For a fault of dms itself, `trace` holds the traceback."""
     if full := find_disk_full_refusal(error, home.root):
         return full

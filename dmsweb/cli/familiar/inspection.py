@@ -6,10 +6,10 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.command_line import MARK, invoke
-from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import meant, typed_project
-from dmsweb.cli.deployment.services import chosen, full_name, instances
+from dmsweb.cli.common.command_line import END_OF_OPTIONS, invoke_command
+from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.project import get_project_options, resolve_deployment_name
+from dmsweb.cli.deployment.services import fetch_instances, filter_instances_by_name, format_full_name
 
 # Few images have `ps`. This needs a shell and `tr`, and leaves out the shell itself.
 PROCESSES = (
@@ -18,7 +18,7 @@ PROCESSES = (
 )
 
 
-@verb(
+@cli_command(
     "config",
     help="Print the project's files as one, with the values of their variables. Needs no running site.",
 )
@@ -30,27 +30,34 @@ def config(session: Session, section: str | None, quiet: bool) -> None:
     import yaml
 
     from deployments.spec.ensemble.text.tree import tree_to_json
-    from dmsweb.cli.deployment.source import Source, text_of
+    from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
     from dmsweb.cli.files.uploads import Uploads
 
-    project = typed_project()
-    text_of(session, Source(project.files, project.profiles, project.env_files), Uploads(), strict=False)
-    outline = project.outline(session)
+    project = get_project_options()
+    load_ensemble_text(
+        session, SourceOptions(project.files, project.profiles, project.env_files), Uploads(), strict=False
+    )
+    outline = project.load_outline(session)
     model = tree_to_json(outline.tree) if outline.tree else {}
-    model = {"name": project.name or outline.name} | {key: one for key, one in model.items() if key != "name"}
+    model = {"name": project.name or outline.name} | {
+        key: value for key, value in model.items() if key != "name"
+    }
     model["services"] = {
-        name: one for name, one in model.get("services", {}).items() if name not in outline.unchosen
+        name: definition
+        for name, definition in model.get("services", {}).items()
+        if name not in outline.unchosen
     }
     if section:
         names = list(model.get(section) or ())
-        session.show(names, lambda out: out.line("\n".join(names)) if names else None)
+        session.show(names, lambda out: out.print_line("\n".join(names)) if names else None)
     elif not quiet:
         session.show(
-            model, lambda out: out.line(yaml.safe_dump(model, sort_keys=False, allow_unicode=True).rstrip())
+            model,
+            lambda out: out.print_line(yaml.safe_dump(model, sort_keys=False, allow_unicode=True).rstrip()),
         )
 
 
-@verb("port", help="Print the public port to which a port of a service is bound on its machine.")
+@cli_command("port", help="Print the public port to which a port of a service is bound on its machine.")
 @click.argument("service")
 @click.argument("private", type=click.IntRange(1, 65_535), metavar="PORT")
 @click.option(
@@ -58,35 +65,43 @@ def config(session: Session, section: str | None, quiet: bool) -> None:
 )
 def port(session: Session, service: str, private: int, protocol: str) -> None:
     """Print ADDRESS:PORT."""
-    name = meant(session, "")
-    rows = chosen(instances(session, session.deployment(name)["id"]), [service])
-    bound = (one for row in rows if row["status"] == "running" for one in row["ports"])
+    name = resolve_deployment_name(session, "")
+    rows = filter_instances_by_name(fetch_instances(session, session.deployment(name)["id"]), [service])
+    bound = (mapping for row in rows if row["status"] == "running" for mapping in row["ports"])
     if (
-        found := next(
-            (one for one in bound if (one["private"], one["protocol"]) == (private, protocol)), None
+        published := next(
+            (
+                mapping
+                for mapping in bound
+                if (mapping["private"], mapping["protocol"]) == (private, protocol)
+            ),
+            None,
         )
     ) is None:
         hint = f"{DMS} forward {name} {service} {private} reaches it without one"
         raise Refusal(
             "no_port", f"{service} has no public port for {private}/{protocol}", status=404, hint=hint
         )
-    address = found.get("address") or "0.0.0.0"  # noqa: S104 - it only names the address
+    address = published.get("address") or "0.0.0.0"  # noqa: S104 - it only names the address
     session.show(
-        found, lambda out: out.line(f"{f'[{address}]' if ':' in address else address}:{found['public']}")
+        published,
+        lambda out: out.print_line(f"{f'[{address}]' if ':' in address else address}:{published['public']}"),
     )
 
 
-@verb("top", help="List the processes of the running services. Each needs a shell for that.")
+@cli_command("top", help="List the processes of the running services. Each needs a shell for that.")
 @click.argument("services", nargs=-1)
 def top(session: Session, services: tuple[str, ...]) -> None:
     """Run a shell in each of them that reads /proc."""
-    rows = chosen(instances(session, session.deployment(meant(session, ""))["id"]), services)
+    rows = filter_instances_by_name(
+        fetch_instances(session, session.deployment(resolve_deployment_name(session, ""))["id"]), services
+    )
     worst = 0
     for row in (row for row in rows if row["status"] == "running"):
         if not session.json:
-            session.output.line(row["name"])
+            session.output.print_line(row["name"])
         try:
-            invoke("exec", [full_name(row), "-T", MARK, "sh", "-c", PROCESSES])
+            invoke_command("exec", [format_full_name(row), "-T", END_OF_OPTIONS, "sh", "-c", PROCESSES])
         except click.exceptions.Exit as end:
             worst = max(worst, end.exit_code)
     session.exit(worst)

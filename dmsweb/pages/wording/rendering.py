@@ -15,8 +15,8 @@ from deployments.pages.tabs.header import PATHS
 from deployments.placement.consent.behaviors import CONSENT
 from deployments.views import NEW
 from dmsweb.pages.navigation import SECTIONS
-from dmsweb.pages.wording.rules.commands import Command, pieces
-from dmsweb.pages.wording.rules.terms import in_page_words
+from dmsweb.pages.wording.rules.commands import HintCommand, split_hint_commands
+from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
 from node.pages.rules.formats import shorten_id
 
 DID: Final = re.compile(r"\bdid:key:[1-9A-HJ-NP-Za-km-z]{20,}")
@@ -36,44 +36,52 @@ NEEDS: Final = {
     "work-places": f"{CONSENT}/get",
 }
 # Says whether the reader has a capability, on the deployment whose id begins so, if one is given.
-May = Callable[[str, str], bool]
+PermissionCheck = Callable[[str, str], bool]
 
 
-def as_text(sentence: str) -> str:
+def render_hint_text(sentence: str) -> str:
     """Return a sentence as a page says it, for places that can hold no link."""
-    return "".join(_worded(one) if isinstance(one, str) else _named(one) for one in pieces(sentence))
-
-
-def with_links(sentence: str, may: May) -> SafeString:
-    """Return a sentence as a page says it, with a link in place of each command whose page the reader may open."""
-    return format_html_join(
-        "", "{}", ((_marked(one) if isinstance(one, str) else _linked(one, may),) for one in pieces(sentence))
+    return "".join(
+        _rewrite_text(piece) if isinstance(piece, str) else _format_command_label(piece)
+        for piece in split_hint_commands(sentence)
     )
 
 
-def _worded(text: str) -> str:
+def render_hint_html(sentence: str, may: PermissionCheck) -> SafeString:
+    """Return a sentence as a page says it, with a link in place of each command whose page the reader may open."""
+    return format_html_join(
+        "",
+        "{}",
+        (
+            (_render_code_spans(piece) if isinstance(piece, str) else _render_command_link(piece, may),)
+            for piece in split_hint_commands(sentence)
+        ),
+    )
+
+
+def _rewrite_text(text: str) -> str:
     dids = DID.findall(text)
     names = load_names_by_did(dids) if dids else {}
-    return LONG_ID.sub(lambda found: names.get(found[0]) or shorten_id(found[0]), in_page_words(text))
+    return LONG_ID.sub(lambda match: names.get(match[0]) or shorten_id(match[0]), translate_to_ui_terms(text))
 
 
-def _marked(text: str) -> SafeString:
+def _render_code_spans(text: str) -> SafeString:
     # The text is escaped first, so only the marks of this function become HTML.
-    return SafeString(QUOTED.sub(r"<code>\1</code>", escape(_worded(text))))
+    return SafeString(QUOTED.sub(r"<code>\1</code>", escape(_rewrite_text(text))))
 
 
-def _named(command: Command) -> str:
+def _format_command_label(command: HintCommand) -> str:
     if command.page is None:
         return command.text
     return f"the page {command.page.label}" if command.elsewhere else command.page.label
 
 
-def _linked(command: Command, may: May) -> str:
+def _render_command_link(command: HintCommand, may: PermissionCheck) -> str:
     page = command.page
     if page is None:
         return format_html("<code>{}</code>", command.text)
     if command.elsewhere:
-        return _named(command)
+        return _format_command_label(command)
     deployment = command.deployment if page.of_deployment else ""
     route = "deployments" if page.of_deployment and not deployment else page.route
     if (needs := NEEDS.get(route)) and not may(needs, deployment):

@@ -21,17 +21,19 @@ from capabilities.key.rules import wallet_accounts
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
-from dmsweb.backup.archive import Manifest
+from dmsweb.backup.archive import BackupManifest
 from dmsweb.backup.contents import LOGS
-from dmsweb.backup.sources import Source
+from dmsweb.backup.sources import BackupSource
 from dmsweb.home import Home
 from dmsweb.launch import control
 
 # These belong to the rows of one site, and make way even if the backup has nothing in their place.
-OF_A_SITE = ("secrets", "key", "cap", "db", "work/deployments", wallet_accounts.ALIASES_FILE)
+SITE_PATHS = ("secrets", "key", "cap", "db", "work/deployments", wallet_accounts.ALIASES_FILE)
 
 
-def restore(home: Home, source: Source, *, force: bool, progress: Callable[[str], None]) -> dict[str, Any]:
+def restore_site_backup(
+    home: Home, source: BackupSource, *, force: bool, progress: Callable[[str], None]
+) -> dict[str, Any]:
     """Restore `source` into an empty home. With `force`, first set an existing site aside.
 
     Returns the manifest with two more members: `set_aside` is the folder of the previous site, or empty, and
@@ -40,11 +42,11 @@ def restore(home: Home, source: Source, *, force: bool, progress: Callable[[str]
 
     Django must not be set up before, because its settings must name the folder in which the site is prepared.
     """
-    if control.status(home)["running"]:
+    if control.read_site_status(home)["running"]:
         raise Refusal(
             "site_runs", f"the site in {home.root} is running", status=409, hint=f"stop it first: {DMS} down"
         )
-    used = _used(home)
+    used = _list_site_files(home)
     if used and not force:
         raise Refusal(
             "home_in_use",
@@ -58,7 +60,7 @@ def restore(home: Home, source: Source, *, force: bool, progress: Callable[[str]
         progress("reading the backup")
         manifest = source.unpack(staged)
         until_ns = _prepare(source, staged, home, manifest, force=force, progress=progress)
-        parts = sorted({*OF_A_SITE, *(name.partition("/")[0] for name in manifest["files"])} - {"work"})
+        parts = sorted({*SITE_PATHS, *(name.partition("/")[0] for name in manifest["files"])} - {"work"})
         aside = _set_aside(home, parts)
         for part in parts:
             _move(staged / part, home.path(part))
@@ -83,21 +85,21 @@ def restore(home: Home, source: Source, *, force: bool, progress: Callable[[str]
     }
 
 
-def _used(home: Home) -> list[Path]:
+def _list_site_files(home: Home) -> list[Path]:
     """Return the databases, keys and secrets in the home, which show that it holds a site."""
     folders = [
         home.path("db").glob("*.sqlite3"),
         home.path("key").glob("*.json"),
         home.path("secrets").glob("*"),
     ]
-    return sorted(path for found in folders for path in found)
+    return sorted(path for paths in folders for path in paths)
 
 
 def _prepare(
-    source: Source,
+    source: BackupSource,
     staged: Path,
     home: Home,
-    manifest: Manifest,
+    manifest: BackupManifest,
     *,
     force: bool,
     progress: Callable[[str], None],
@@ -118,8 +120,8 @@ def _prepare(
     from node.actors import nonces
     from node.hosts.services import forget_all_hosts
 
-    databases.check_known(manifest)
-    if databases.in_use() and not force:
+    databases.require_compatible_backup(manifest)
+    if databases.is_database_in_use() and not force:
         raise Refusal(
             "home_in_use",
             "the database that DATABASE_URL names is not empty",
@@ -127,10 +129,10 @@ def _prepare(
             hint="name an empty one, or use --force, which replaces its tables",
         )
     progress("loading the databases")
-    databases.load(staged / "db")
+    databases.load_database_dump(staged / "db")
     migrate_if_needed(progress)
     logs = manifest.get("logs", any(LOGS.match(name) for name in manifest["files"]))
-    manifest["left_out"][:0] = rows.mark_missing((staged, home.root), logs=bool(logs))
+    manifest["left_out"][:0] = rows.mark_rows_without_files((staged, home.root), logs=bool(logs))
     forget_all_hosts()
     source.complete(home, manifest, progress)
     until_ns = time.time_ns() + int(NUMBERS.envelope_max_ahead_s * NS)
@@ -141,12 +143,12 @@ def _prepare(
 
 def _set_aside(home: Home, parts: list[str]) -> Path | None:
     """Move what the home has of these parts into a new folder, and return that folder; None if it has nothing."""
-    there = [part for part in parts if (path := home.path(part)).exists() and not _is_empty(path)]
-    if not there:
+    existing = [part for part in parts if (path := home.path(part)).exists() and not _is_empty(path)]
+    if not existing:
         return None
     folder = home.path(f"before-restore-{datetime.now(UTC):%Y%m%d-%H%M%S}")
     folder.mkdir(mode=0o700)
-    for part in there:
+    for part in existing:
         _move(home.path(part), folder / part)
     return folder
 

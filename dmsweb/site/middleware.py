@@ -16,30 +16,32 @@ from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 from capabilities.rules.hosts import is_loopback_host
 from dmsweb.api.limits import Application, Receive, Scope, Send
 from dmsweb.proxy.domains import PUBLIC_NAMES
-from dmsweb.proxy.rules.hosts import split
+from dmsweb.proxy.rules.hosts import split_host_header
 
 HOST_ONLY = b"__Host-"
 
 
-class StoredAddress:
+class StoredAddressMiddleware:
     """ASGI middleware that allows the stored hosts, and believes the proxy of a stored address with https."""
 
     def __init__(self, application: Application) -> None:
         self._application = application
         self._added: list[str] = []
         trusted = os.environ.get("DMS_TRUSTED_PROXIES", "127.0.0.1,::1")
-        self._proxied = cast("Application", ProxyHeadersMiddleware(cast("Any", self._secured), trusted))
+        self._proxied = cast(
+            "Application", ProxyHeadersMiddleware(cast("Any", self._serve_with_secure_cookies), trusted)
+        )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass the request on. One for a host that the environment allows never waits for the database."""
         headers = dict(scope.get("headers", ()))
-        host = split(headers.get(b"host", b"").decode("latin-1"))[0]
-        known = is_loopback_host(host.strip("[]")) or (
+        host = split_host_header(headers.get(b"host", b"").decode("latin-1"))[0]
+        is_configured = is_loopback_host(host.strip("[]")) or (
             host in settings.ALLOWED_HOSTS and host not in self._added
         )
         proxied = b"x-forwarded-proto" in headers and not settings.DMS_PUBLIC_URL
-        if host and (proxied or not known):
-            names = await PUBLIC_NAMES.fresh()
+        if host and (proxied or not is_configured):
+            names = await PUBLIC_NAMES.get_fresh()
             self._allow(names.hosts)
             if proxied and any(address.startswith("https://") for address in names.addresses):
                 await self._proxied(scope, receive, send)
@@ -48,19 +50,19 @@ class StoredAddress:
 
     def _allow(self, hosts: list[str]) -> None:
         """Django has no other place for allowed hosts than its settings, and each request reads them anew."""
-        given = [host for host in settings.ALLOWED_HOSTS if host not in self._added]
-        added = [host for host in hosts if host not in given]
+        configured = [host for host in settings.ALLOWED_HOSTS if host not in self._added]
+        added = [host for host in hosts if host not in configured]
         if added != self._added:
-            settings.ALLOWED_HOSTS, self._added = [*given, *added], added
+            settings.ALLOWED_HOSTS, self._added = [*configured, *added], added
 
-    async def _secured(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _serve_with_secure_cookies(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Give the site's cookies the protection of `DMS_PUBLIC_URL`: only over TLS, and only from this very host."""
         if scope["scheme"] not in ("https", "wss") or settings.SESSION_COOKIE_SECURE:
             await self._application(scope, receive, send)
             return
         own = tuple(f"{name}=".encode() for name in (settings.SESSION_COOKIE_NAME, settings.CSRF_COOKIE_NAME))
 
-        async def marked(message: MutableMapping[str, Any]) -> None:
+        async def send_prefixed(message: MutableMapping[str, Any]) -> None:
             if "headers" in message:
                 message["headers"] = [
                     (key, HOST_ONLY + value + b"; Secure")
@@ -71,17 +73,20 @@ class StoredAddress:
             await send(message)
 
         headers = [
-            (key, _unmarked(value, own) if key == b"cookie" else value) for key, value in scope["headers"]
+            (key, _strip_cookie_prefix(value, own) if key == b"cookie" else value)
+            for key, value in scope["headers"]
         ]
-        await self._application({**scope, "headers": headers}, receive, marked)
+        await self._application({**scope, "headers": headers}, receive, send_prefixed)
 
 
-def _unmarked(header: bytes, own: tuple[bytes, ...]) -> bytes:
+def _strip_cookie_prefix(header: bytes, own: tuple[bytes, ...]) -> bytes:
     """Return the cookies under Django's names. A cookie that has such a name already may come from a service."""
     # Django strips more kinds of blanks from a name than `bytes.strip` does.
-    cookies = [one.strip() for one in header.split(b";")]
+    cookies = [cookie.strip() for cookie in header.split(b";")]
     names = {name.decode().removesuffix("=") for name in own}
-    cookies = [one for one in cookies if one.decode("latin-1").partition("=")[0].strip() not in names]
+    cookies = [
+        cookie for cookie in cookies if cookie.decode("latin-1").partition("=")[0].strip() not in names
+    ]
     return b"; ".join(
-        bare if (bare := one.removeprefix(HOST_ONLY)).startswith(own) else one for one in cookies
+        bare if (bare := cookie.removeprefix(HOST_ONLY)).startswith(own) else cookie for cookie in cookies
     )

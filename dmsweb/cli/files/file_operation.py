@@ -14,33 +14,37 @@ from websockets.sync.client import connect
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.archives import open_chunk_stream
-from dmsweb.cli.common.client import Answered
+from dmsweb.cli.common.client import SiteRefusal
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC
-from dmsweb.cli.deployment.terminal import FIRST_WINDOW_BYTES, unreachable, way_to
+from dmsweb.cli.deployment.terminal import (
+    FIRST_WINDOW_BYTES,
+    build_websocket_arguments,
+    build_websocket_refusal,
+)
 
 FACTS_MAX_BYTES = 1 << 20
 
 
-class Work:
+class RemoteFileOperation:
     """One piece of work. Its output is a line of facts and then content, which `read` returns."""
 
     def __init__(self, session: Session, ticket_path: str) -> None:
         self._session, self._path = session, ticket_path
-        self._window, self._on_the_way = FIRST_WINDOW_BYTES, 0
+        self._window, self._in_flight_bytes = FIRST_WINDOW_BYTES, 0
         self._output: deque[bytes] = deque()
         self._stream = "stdout"
         self._code: int | None = None
-        self._said = b""
+        self._stderr = b""
         self._stack = ExitStack()
 
     @classmethod
-    def in_allocation(cls, session: Session, deployment: str, act: str, path: str) -> Self:
+    def for_allocation(cls, session: Session, deployment: str, action: str, path: str) -> Self:
         """Return work on a path in an allocation."""
         try:
             return cls(
                 session,
-                session.call(EXEC, {"EnsembleID": deployment, "Command": [path], "Files": act})["Path"],
+                session.call(EXEC, {"EnsembleID": deployment, "Command": [path], "Files": action})["Path"],
             )
         except Refusal as refusal:
             if refusal.code == "invalid_request" and "Files" in refusal.detail:
@@ -50,11 +54,11 @@ class Work:
             raise
 
     def __enter__(self) -> Self:
-        address, options = way_to(self._session.client, self._path)
+        address, options = build_websocket_arguments(self._session.client, self._path)
         try:
             self._socket = self._stack.enter_context(connect(address, **options))
-        except (InvalidHandshake, InvalidURI, OSError, TimeoutError) as fault:
-            raise unreachable(self._session.client, fault) from None
+        except (InvalidHandshake, InvalidURI, OSError, TimeoutError) as error:
+            raise build_websocket_refusal(self._session.client, error) from None
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -65,30 +69,32 @@ class Work:
         """Whether the other side has ended its work."""
         return self._code is not None
 
-    def facts(self) -> dict[str, Any]:
+    def read_header(self) -> dict[str, Any]:
         """Return the first line of the output. Raise Refusal if it says that the work is not possible."""
         line = b""
         while b"\n" not in line:
             chunk = self.read()
             if not chunk or len(line) > FACTS_MAX_BYTES:
-                raise Refusal("copy_failed", self._said.decode(errors="replace") or "the site gave no answer")
+                raise Refusal(
+                    "copy_failed", self._stderr.decode(errors="replace") or "the site gave no answer"
+                )
             line += chunk
         line, _, rest = line.partition(b"\n")
         if rest:
             self._output.appendleft(rest)
-        found: dict[str, Any] = json.loads(line)
-        if error := found.get("error"):
+        header: dict[str, Any] = json.loads(line)
+        if error := header.get("error"):
             raise Refusal(error["code"], error["detail"])
-        return found
+        return header
 
-    def file(self) -> BufferedReader:
+    def open_output(self) -> BufferedReader:
         """Return the rest of the output as a file."""
         return open_chunk_stream(iter(self.read, b""))
 
     def read(self) -> bytes:
         """Return the next chunk of the output; nothing at the end."""
         while not self._output and self._code is None:
-            self._take()
+            self._receive_message()
         return self._output.popleft() if self._output else b""
 
     def write(self, chunk: bytes) -> None:
@@ -96,10 +102,10 @@ class Work:
         left = memoryview(chunk)
         while left and self._code is None:
             part = left[: self._window]
-            if self._on_the_way + len(part) > self._window:
-                self._take()
+            if self._in_flight_bytes + len(part) > self._window:
+                self._receive_message()
                 continue
-            self._on_the_way += len(part)
+            self._in_flight_bytes += len(part)
             self._send(bytes(part))
             left = left[len(part) :]
 
@@ -110,8 +116,8 @@ class Work:
     def finish(self) -> int:
         """Wait for the end, print what was left out, and return the exit code."""
         while self._code is None:
-            self._take()
-        for line in self._said.decode(errors="replace").splitlines():
+            self._receive_message()
+        for line in self._stderr.decode(errors="replace").splitlines():
             self._session.output.log(f"left out: {line}")
         return self._code
 
@@ -120,9 +126,9 @@ class Work:
             self._socket.send(message)
         except ConnectionClosed:
             while self._code is None:
-                self._take()  # a refusal may wait there
+                self._receive_message()  # a refusal may wait there
 
-    def _take(self) -> None:
+    def _receive_message(self) -> None:
         try:
             message = self._socket.recv()
         except ConnectionClosed:
@@ -131,18 +137,18 @@ class Work:
             ) from None
         if isinstance(message, bytes):
             if self._stream == "stderr":
-                self._said += message[: FACTS_MAX_BYTES - len(self._said)]
+                self._stderr += message[: FACTS_MAX_BYTES - len(self._stderr)]
             else:
                 self._output.append(message)
             return
         document = json.loads(message)
         if "error" in document:
-            raise Answered(document["error"], int(document["error"].get("status", 500)))
+            raise SiteRefusal(document["error"], int(document["error"].get("status", 500)))
         if "stream" in document:
             self._stream = document["stream"]
         elif "started" in document:
             self._window = int(document["started"].get("window", self._window))
         elif "taken" in document:
-            self._on_the_way -= int(document["taken"])
+            self._in_flight_bytes -= int(document["taken"])
         elif "exit" in document:
             self._code = int(document["exit"])

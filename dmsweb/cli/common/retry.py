@@ -9,12 +9,14 @@ from typing import TypeVar
 from capabilities.rules.refusal import Refusal
 
 # Refusals after which the same request may succeed, and for how long it is repeated.
-PASSING = frozenset({"connection_lost", "timed_out", "unreachable", "connection_refused", "request_timeout"})
-PATIENCE_S = 60.0
-Answer = TypeVar("Answer")
+TRANSIENT_CODES = frozenset(
+    {"connection_lost", "timed_out", "unreachable", "connection_refused", "request_timeout"}
+)
+RETRY_TIMEOUT_S = 60.0
+Result = TypeVar("Result")
 
 
-def patiently(work: Callable[[], Answer], progress: Callable[[], int] = lambda: 0) -> Answer:
+def retry_while_unreachable(work: Callable[[], Result], progress: Callable[[], int] = lambda: 0) -> Result:
     """Do the work, and again after a pause while the connection is broken or the site restarts.
 
     The patience begins at the first break, and anew at each one before which `progress` has changed.
@@ -25,8 +27,8 @@ def patiently(work: Callable[[], Answer], progress: Callable[[], int] = lambda: 
             return work()
         except Refusal as refusal:
             if progress() != reached:
-                until, pause_s, reached = time.monotonic() + PATIENCE_S, 0.5, progress()
-            if refusal.code not in PASSING or time.monotonic() + pause_s > until:
+                until, pause_s, reached = time.monotonic() + RETRY_TIMEOUT_S, 0.5, progress()
+            if refusal.code not in TRANSIENT_CODES or time.monotonic() + pause_s > until:
                 raise
         time.sleep(pause_s)
         pause_s *= 2

@@ -31,7 +31,7 @@ from workers.storage.volume.folders import get_volume_folder
 LOST: Final = "the site was restored from a backup"
 
 
-class Restored(TypedDict):
+class VolumeRestoreOutcome(TypedDict):
     """The fate of one volume. `state` is restored, kept (the home had it), left_out or failed."""
 
     name: str
@@ -40,7 +40,9 @@ class Restored(TypedDict):
     detail: str
 
 
-def repository_adopt(restic: Restic, listed: Sequence[ListedSnapshot], chosen: ListedSnapshot) -> None:
+def adopt_backup_repository(
+    restic: Restic, snapshots: Sequence[ListedSnapshot], chosen: ListedSnapshot
+) -> None:
     """Store the repository as it was reached now, and learn the snapshots that are younger than the site's rows."""
     row, now = require_backup_repository(), timezone.now()
     recurrence = parse_backup_schedule(row)
@@ -50,10 +52,10 @@ def repository_adopt(restic: Restic, listed: Sequence[ListedSnapshot], chosen: L
         sealed=seal_repository_location(restic.location),
         backup_at=recurrence.compute_next_due(now) if recurrence else None,
     )
-    sync_snapshot_rows(listed, listed_at=now)
+    sync_snapshot_rows(snapshots, listed_at=now)
 
 
-def workloads_end() -> None:
+def mark_host_workloads_ended() -> None:
     """End what ran on the host node as a restart of its engine would. It then starts again, and no failure counts.
 
     The site must not adopt a container that is still there, which writes to a folder that is no longer its volume.
@@ -68,19 +70,25 @@ def workloads_end() -> None:
                 record_allocation_end(allocation, ExecutionEnd(Cause.ENGINE_RESTARTED, LOST))
 
 
-def volume_snapshots(listed: Sequence[ListedSnapshot], chosen: ListedSnapshot) -> dict[int | None, Snapshot]:
+def choose_volume_snapshots(
+    snapshots: Sequence[ListedSnapshot], chosen: ListedSnapshot
+) -> dict[int | None, Snapshot]:
     """Return the newest snapshot of each volume, by the volume's key, up to the next backup of the site."""
-    rows = Snapshot.objects.filter(volume__in=_volumes()).order_by("created_at")
-    later = [one.at for one in listed if one.is_site(chosen.tags.site) and one.at > chosen.at]
+    rows = Snapshot.objects.filter(volume__in=_select_host_volumes()).order_by("created_at")
+    later = [
+        snapshot.at
+        for snapshot in snapshots
+        if snapshot.is_site(chosen.tags.site) and snapshot.at > chosen.at
+    ]
     return {row.volume_id: row for row in (rows.filter(created_at__lt=min(later)) if later else rows)}
 
 
-def volumes_restore(
+def restore_host_volumes(
     restic: Restic, home: Home, snapshots: Mapping[int | None, Snapshot], progress: Callable[[str], None]
-) -> list[Restored]:
+) -> list[VolumeRestoreOutcome]:
     """Restore the volumes that the home lacks. One that fails does not hold up the others."""
-    found = []
-    for volume in _volumes().select_related("owner"):
+    outcomes = []
+    for volume in _select_host_volumes().select_related("owner"):
         folder, snapshot = get_volume_folder(home.root, volume.folder, volume.name), snapshots.get(volume.pk)
         if os.path.lexists(folder):
             state, detail = "kept", "the home has its files, and they stay"
@@ -94,11 +102,13 @@ def volumes_restore(
                 restore_snapshot_to_folder(restic, snapshot, folder)
             except Refusal as refusal:
                 state, detail = "failed", refusal.detail
-        found.append(Restored(name=volume.name, owner=str(volume.owner or ""), state=state, detail=detail))
-    return found
+        outcomes.append(
+            VolumeRestoreOutcome(name=volume.name, owner=str(volume.owner or ""), state=state, detail=detail)
+        )
+    return outcomes
 
 
-def _volumes() -> QuerySet[Volume]:
+def _select_host_volumes() -> QuerySet[Volume]:
     """Return the volumes of the host node. Names with a dot hold uploads and caches."""
     rows = Volume.objects.filter(node=host_node(), delete_wanted=False, incoming_at=None)
     return rows.exclude(name__startswith=".")

@@ -7,20 +7,20 @@ from collections.abc import Sequence
 
 import click
 
-from dmsweb.cli.common.command_line import Split, WithCommand
+from dmsweb.cli.common.command_line import PassthroughCommand, SplitArguments
 
 _LETTERS = re.compile(r"-[dit]+")
 _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)(?:([kmgt])i?)?b?", re.IGNORECASE)
 
 
-class RunCommand(WithCommand):
+class RunCommand(PassthroughCommand):
     """The verb `run`, whose -t is the deadline, except beside -i."""
 
-    def names_taken(self, so_far: Split) -> int:
+    def count_positionals(self, so_far: SplitArguments) -> int:
         """Return 0 for a service or a sandbox, which have no image."""
         return 0 if so_far.values.get("--service") or so_far.values.get("--executor") == "process" else 1
 
-    def respelt(self, so_far: Split, rest: Sequence[str]) -> list[str]:
+    def translate_option(self, so_far: SplitArguments, rest: Sequence[str]) -> list[str]:
         """Write the t of -it as --tty. A -t that stands apart from -i is the deadline if a number follows."""
         word, following = rest[0], "".join(rest[1:2])
         if not (_LETTERS.fullmatch(word) and "t" in word):
@@ -38,7 +38,7 @@ class DockerSize(click.ParamType[str]):
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return the size as an ensemble writes it."""
-        found = _SIZE.fullmatch(str(value))
-        if found is None:
+        match = _SIZE.fullmatch(str(value))
+        if match is None:
             self.fail(f"{value!r} is not a size such as 512m or 2g", param, ctx)
-        return f"{found[1]}{found[2].upper()}iB" if found[2] else f"{found[1]}B"
+        return f"{match[1]}{match[2].upper()}iB" if match[2] else f"{match[1]}B"

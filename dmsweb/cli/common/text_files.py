@@ -19,18 +19,18 @@ def read_text(name: str | Path, *, max_bytes: int = MAX_BYTES, hint: str = "") -
     try:
         with click.open_file(name, "rb") as file:
             data = file.read(max_bytes + 1)
-    except OSError as fault:
-        raise _unreadable(name, fault.strerror or "it cannot be read", hint) from None
+    except OSError as error:
+        raise _build_unreadable_refusal(name, error.strerror or "it cannot be read", hint) from None
     if len(data) > max_bytes:
-        raise _unreadable(name, f"it has more than {max_bytes >> 10} KiB", hint)
+        raise _build_unreadable_refusal(name, f"it has more than {max_bytes >> 10} KiB", hint)
     try:
         return decode_text_file(data)
-    except UnicodeDecodeError as fault:
-        line = data.count(b"\n", 0, fault.start) + 1
-        raise _unreadable(
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise _build_unreadable_refusal(
             name, f"line {line} is not {detect_encoding(data).upper()}", "save it as UTF-8"
         ) from None
 
 
-def _unreadable(name: str | Path, why: str, hint: str) -> Refusal:
-    return Refusal("unreadable_file", f"{str(name)[:200]}: {why}", hint=hint)
+def _build_unreadable_refusal(name: str | Path, reason: str, hint: str) -> Refusal:
+    return Refusal("unreadable_file", f"{str(name)[:200]}: {reason}", hint=hint)

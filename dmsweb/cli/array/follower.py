@@ -13,15 +13,26 @@ from typing import Final
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.accounts.price import call_agreed
-from dmsweb.cli.array.folders import Folders
-from dmsweb.cli.array.options import Asked
-from dmsweb.cli.array.reading import info, progress_of, tasks_of, tasks_table
+from dmsweb.cli.accounts.price import call_with_price_confirmation
+from dmsweb.cli.array.folders import TaskFolders
+from dmsweb.cli.array.options import ArrayOptions
+from dmsweb.cli.array.queries import (
+    build_tasks_table,
+    fetch_array_info,
+    fetch_array_tasks,
+    format_array_progress,
+)
 from dmsweb.cli.common import answers
-from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, EXIT_TIMED_OUT, Output, clean
-from dmsweb.cli.common.progress import ERASE, SAY_EVERY_S
+from dmsweb.cli.common.output import (
+    EXIT_DONE,
+    EXIT_FAILED,
+    EXIT_TIMED_OUT,
+    Output,
+    replace_control_characters,
+)
+from dmsweb.cli.common.progress import ERASE, LOG_EVERY_S
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.waiting import rest
+from dmsweb.cli.deployment.waiting import sleep_before_next_poll
 from dmsweb.cli.run.watch import EXIT_INTERRUPTED
 
 ENDED: Final = ("done", "failed", "cancelled")
@@ -29,15 +40,15 @@ UNENDED: Final = ("waiting", "queued", "running")
 FAILED_SHOWN: Final = 5
 
 
-def array_submit(
-    session: Session, payload: Mapping[str, object], asked: Asked, *, yes: bool
+def submit_array_request(
+    session: Session, payload: Mapping[str, object], options: ArrayOptions, *, yes: bool
 ) -> answers.ArrayView:
     """Submit the request for one deployment as an array, and return that. Its tasks always use the queue."""
-    members = {**{name: value for name, value in payload.items() if name != "Queue"}, **asked.members}
-    return call_agreed(session, "/dms/node/deployment/array/new", members, yes=yes)["Array"]
+    request = {**{name: value for name, value in payload.items() if name != "Queue"}, **options.members}
+    return call_with_price_confirmation(session, "/dms/node/deployment/array/new", request, yes=yes)["Array"]
 
 
-def tell_submitted(session: Session, array: answers.ArrayView) -> None:
+def print_submitted_array(session: Session, array: answers.ArrayView) -> None:
     """Print the id of an array for which nobody waits."""
     session.show(array, array["ID"])
     if not session.json:
@@ -46,18 +57,23 @@ def tell_submitted(session: Session, array: answers.ArrayView) -> None:
         )
 
 
-def default_folder(array: answers.ArrayView) -> Path:
+def get_default_array_folder(array: answers.ArrayView) -> Path:
     """Return the folder for the logs and results of an array if nobody names one."""
     return Path(f"array-{Path(array['ID'][:8]).name}")
 
 
-def run_array(
-    session: Session, array: answers.ArrayView, asked: Asked, *, timeout_s: float | None, remove: bool
+def follow_new_array(
+    session: Session,
+    array: answers.ArrayView,
+    options: ArrayOptions,
+    *,
+    timeout_s: float | None,
+    remove: bool,
 ) -> int:
     """Follow a new array as `run` follows a command: Ctrl-C and the timeout cancel it. Return the exit code."""
-    follower = Follower(session, array["ID"], asked.into or default_folder(array))
+    follower = ArrayFollower(session, array["ID"], options.into or get_default_array_folder(array))
     try:
-        code = follower.to_the_end(timeout_s, tell_late=False)
+        code = follower.wait_until_finished(timeout_s, report_on_timeout=False)
     except KeyboardInterrupt:
         session.interrupted, code = False, EXIT_INTERRUPTED
     if code in (EXIT_INTERRUPTED, EXIT_TIMED_OUT):
@@ -67,7 +83,7 @@ def run_array(
         except Refusal as refusal:
             if refusal.code != "array_not_running":
                 raise
-        follower.to_the_end(None)
+        follower.wait_until_finished(None)
     if remove and code == EXIT_DONE:
         os.sync()  # the site's copy is deleted next
         session.call("/dms/node/deployment/array/delete", {"ID": array["ID"]})
@@ -75,13 +91,13 @@ def run_array(
 
 
 @dataclass(slots=True)
-class Follower:
+class ArrayFollower:
     """Follows one array. With a folder `into`, it brings each task there as soon as that has ended."""
 
     session: Session
     key: str
     into: Path | None = None
-    _folders: Folders | None = None
+    _folders: TaskFolders | None = None
     # All tasks below this index had ended at the last look.
     _first: int = 0
     _ended: int = 0
@@ -89,15 +105,15 @@ class Follower:
     _reason: str = ""
     _said_at: float = 0.0
 
-    def to_the_end(self, timeout_s: float | None, *, tell_late: bool = True) -> int:
+    def wait_until_finished(self, timeout_s: float | None, *, report_on_timeout: bool = True) -> int:
         """Wait for the end or the timeout, print the outcome, and return the exit code."""
-        began = time.monotonic()
+        started_at = time.monotonic()
         try:
-            while (array := self.look(watching=True))["State"] == "running":
-                self._say(array)
-                if timeout_s is not None and time.monotonic() - began > timeout_s:
+            while (array := self.poll(watching=True))["State"] == "running":
+                self._print_progress(array)
+                if timeout_s is not None and time.monotonic() - started_at > timeout_s:
                     break
-                rest(began)
+                sleep_before_next_poll(started_at)
                 if self.session.interrupted:
                     raise KeyboardInterrupt
         finally:
@@ -105,66 +121,72 @@ class Follower:
                 sys.stderr.write(ERASE)
         if array["State"] == "running":
             self.session.output.log(f"{array['Name']} has not ended after {timeout_s:g} s")
-            if tell_late:
-                self.tell(array)
+            if report_on_timeout:
+                self.print_outcome(array)
             return EXIT_TIMED_OUT
-        return EXIT_DONE if self.tell(array) and array["State"] == "completed" else EXIT_FAILED
+        return EXIT_DONE if self.print_outcome(array) and array["State"] == "completed" else EXIT_FAILED
 
-    def look(self, *, watching: bool = False) -> answers.ArrayView:
+    def poll(self, *, watching: bool = False) -> answers.ArrayView:
         """Return the array as it is now, and bring the tasks that have ended since the last look."""
-        answer = info(self.session, self.key, States=UNENDED, Limit=1, Watching=watching)
-        array = answer["Array"]
+        response = fetch_array_info(self.session, self.key, States=UNENDED, Limit=1, Watching=watching)
+        array = response["Array"]
         self.key = array["ID"]  # a name may mean a newer array later
         ended = array["Done"] + array["Failed"] + array["Cancelled"]
         if self.into is None or (ended == self._ended and array["State"] == "running"):
             return array
-        self._folders = self._folders or Folders(self.session, self.into, answer["Results"])
+        self._folders = self._folders or TaskFolders(self.session, self.into, response["Results"])
         # Somebody may have run earlier tasks again meanwhile, so the last look is at all of them.
         first = self._first if array["State"] == "running" else 0
-        for task in tasks_of(self.session, self.key, ENDED, first):
-            self._folders.bring(task)
+        for task in fetch_array_tasks(self.session, self.key, ENDED, first):
+            self._folders.download_task(task)
         self._ended = ended
-        self._first = answer["Tasks"][0]["Index"] if answer["Tasks"] else 0
+        self._first = response["Tasks"][0]["Index"] if response["Tasks"] else 0
         return array
 
-    def _say(self, array: answers.ArrayView) -> None:
-        text, live = progress_of(array), sys.stderr.isatty()
+    def _print_progress(self, array: answers.ArrayView) -> None:
+        text, live = format_array_progress(array), sys.stderr.isatty()
         if live:
             sys.stderr.write(ERASE)
         if array["Reason"] not in ("", self._reason):
             self._reason = array["Reason"]
             self.session.output.log(self._reason)
         if live:
-            sys.stderr.write(clean(text))
+            sys.stderr.write(replace_control_characters(text))
             sys.stderr.flush()
-        elif text != self._said and (not self._said or time.monotonic() > self._said_at + SAY_EVERY_S):
+        elif text != self._said and (not self._said or time.monotonic() > self._said_at + LOG_EVERY_S):
             self._said, self._said_at = text, time.monotonic()
             self.session.output.log(f"array {self.key[:8]}: {text}")
 
-    def tell(self, array: answers.ArrayView) -> bool:
+    def print_outcome(self, array: answers.ArrayView) -> bool:
         """Print how the array stands; return whether everything that was to come into the folder has come."""
-        failed = info(self.session, self.key, States=["failed"], Limit=FAILED_SHOWN)["Tasks"]
-        lacking = sorted(self._folders.lacking) if self._folders else []
+        failed = fetch_array_info(self.session, self.key, States=["failed"], Limit=FAILED_SHOWN)["Tasks"]
+        incomplete = sorted(self._folders.lacking) if self._folders else []
         short = array["ID"][:8]
 
-        def people(out: Output) -> None:
-            out.line(
+        def render(out: Output) -> None:
+            out.print_line(
                 "; ".join(
-                    filter(None, (f"{array['Name']} {array['State']}: {progress_of(array)}", array["Reason"]))
+                    filter(
+                        None,
+                        (
+                            f"{array['Name']} {array['State']}: {format_array_progress(array)}",
+                            array["Reason"],
+                        ),
+                    )
                 )
             )
             if failed:
-                out.listing(tasks_table(failed))
+                out.print_listing(build_tasks_table(failed))
             if self.into is not None and self.into.exists():
-                out.line(f"logs and results: {self.into}/INDEX")
+                out.print_line(f"logs and results: {self.into}/INDEX")
             into = f" --into {shlex.quote(str(self.into))}" if self.into else ""
-            if lacking:
-                out.line(
-                    f"{len(lacking):,} folders are not whole; {DMS} array fetch {short}{into} tries again"
+            if incomplete:
+                out.print_line(
+                    f"{len(incomplete):,} folders are not whole; {DMS} array fetch {short}{into} tries again"
                 )
             if array["Failed"] or array["Cancelled"]:
-                out.line(f"{DMS} array retry {short}{into} runs the rest again")
+                out.print_line(f"{DMS} array retry {short}{into} runs the rest again")
 
-        more: dict[str, object] = {"FirstFailed": failed, "Folder": self.into, "Lacking": lacking}
-        self.session.show(array | more, people)
-        return not lacking
+        more: dict[str, object] = {"FirstFailed": failed, "Folder": self.into, "Lacking": incomplete}
+        self.session.show(array | more, render)
+        return not incomplete

@@ -16,7 +16,13 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from capabilities.rules.product import INSTALLED
-from dmsweb.launch.environment import SetUpFault, ensure, place, python_version, say
+from dmsweb.launch.environment import (
+    SetupError,
+    ensure_requirements,
+    get_generated_files_root,
+    get_venv_python_version,
+    print_setup_progress,
+)
 from node.peers.rules.hosting import HTTPS_ONLY_TEXT, is_p2p_enabled
 
 LOCK = "requirements/p2p.txt"
@@ -26,7 +32,7 @@ NEWEST_PYTHON = (3, 13)
 _HEADERS = ("usr/include/gmp.h", "usr/include/*/gmp.h", "usr/local/include/gmp.h", "opt/*/include/gmp.h")
 
 
-def network_ensure(folder: Path, checkout: Path, *, again: bool = True, quiet: bool = False) -> str:
+def ensure_installed(folder: Path, checkout: Path, *, again: bool = True, quiet: bool = False) -> str:
     """Install the network's packages; return why that failed, or an empty text.
 
     `again` allows another attempt after a failure without a visible cause, which takes a while. Unless `quiet`, a new
@@ -35,64 +41,64 @@ def network_ensure(folder: Path, checkout: Path, *, again: bool = True, quiet: b
     lock = checkout / LOCK
     if not is_p2p_enabled() or not lock.exists():
         return ""
-    failed, obstacle = failed_file(folder), _find_obstacle(folder)
+    failed, obstacle = get_failure_path(folder), _find_obstacle(folder)
     attempt = f"{hashlib.sha256(lock.read_bytes()).hexdigest()} {obstacle}"
-    previous_attempt, _, why = _read(failed).partition("\n\n")
-    if previous_attempt == attempt and (not again or obstacle or _lately(failed)):
-        return why.strip()
+    previous_attempt, _, reason = _read(failed).partition("\n\n")
+    if previous_attempt == attempt and (not again or obstacle or _has_failed_recently(failed)):
+        return reason.strip()
     if obstacle:
-        why, summary = obstacle, f"{obstacle}; {hint(folder)}"
+        reason, summary = obstacle, f"{obstacle}; {describe_how_to_install(folder)}"
     else:
         try:
-            ensure(folder, checkout, LOCK)
-        except SetUpFault as fault:
-            why, summary = str(fault), f"its installation failed; {failed} has the details"
+            ensure_requirements(folder, checkout, LOCK)
+        except SetupError as error:
+            reason, summary = str(error), f"its installation failed; {failed} has the details"
         else:
             failed.unlink(missing_ok=True)
             return ""
-    _write(failed, f"{attempt}\n\n{why}\n")
+    _write(failed, f"{attempt}\n\n{reason}\n")
     if not quiet:
-        say(f"no libp2p, so {HTTPS_ONLY_TEXT}: {summary}")
-    return why
+        print_setup_progress(f"no libp2p, so {HTTPS_ONLY_TEXT}: {summary}")
+    return reason
 
 
 def _find_obstacle(folder: Path) -> str:
     """Return why an installation is certain to fail, or an empty text."""
-    version = python_version(folder)
+    version = get_venv_python_version(folder)
     if version > NEWEST_PYTHON:
         return f"its dependency coincurve does not support Python {version[0]}.{version[1]}"
     # An update of the other packages needs no compiler.
     compiled = any(folder.glob("lib/python*/site-packages/fastecdsa"))
-    if not compiled and (tools := _lacking()):
+    if not compiled and (tools := _list_missing_build_tools()):
         return f"its dependency fastecdsa cannot be compiled without {', '.join(tools)}"
     return ""
 
 
-def failed_file(folder: Path) -> Path:
+def get_failure_path(folder: Path) -> Path:
     """Return the file with the reason why the network's packages are not installed."""
     return folder / ".dms-requirements-p2p.failed"
 
 
-def hint(folder: Path = Path(sys.prefix)) -> str:
+def describe_how_to_install(folder: Path = Path(sys.prefix)) -> str:
     """Return how the network's packages can be installed into the environment `folder`."""
-    if python_version(folder) > NEWEST_PYTHON:
+    if get_venv_python_version(folder) > NEWEST_PYTHON:
         return f"to get libp2p, create {folder} anew with Python 3.11 to 3.13"
     return "install the package with its extra p2p: pipx install 'dmsweb[p2p]'" if INSTALLED else HINT
 
 
-def missing(checkout: Path) -> str:
+def describe_why_missing(checkout: Path) -> str:
     """Return why the environment lacks the network's packages, or an empty text if it has them."""
     if INSTALLED:
         return "" if find_spec("libp2p") else "its packages are not installed"
-    for folder in (place(checkout) / ".venv", place(checkout) / "venv"):
-        if why := _read(failed_file(folder)).partition("\n\n")[2].strip():
-            return f"its packages cannot be installed: {why.splitlines()[-1].strip()[:300]}"
+    for folder in (get_generated_files_root(checkout) / ".venv", get_generated_files_root(checkout) / "venv"):
+        if reason := _read(get_failure_path(folder)).partition("\n\n")[2].strip():
+            return f"its packages cannot be installed: {reason.splitlines()[-1].strip()[:300]}"
         if (folder / ".dms-requirements-p2p").exists():
             return ""
     return "its packages are not installed"
 
 
-def _lacking() -> list[str]:
+def _list_missing_build_tools() -> list[str]:
     """Return the tools and headers that compiling needs and this machine lacks."""
     # With these variables, as conda and Nix set them, only the compiler knows where headers are.
     custom_paths = any(
@@ -108,7 +114,7 @@ def _lacking() -> list[str]:
     return [name for name, present in available.items() if not present]
 
 
-def _lately(failed: Path) -> bool:
+def _has_failed_recently(failed: Path) -> bool:
     """Say whether the last attempt was recent. A failure because of the registry or the disk may go away later."""
     from capabilities.config.numbers import NUMBERS  # imported here because most commands do not need it
 

@@ -15,41 +15,45 @@ from deployments.spec.ensemble.text.source import decode_source, read_source_fil
 from deployments.spec.formats.answers import Doubt
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.context import packed_by, there, with_contexts
+from dmsweb.cli.files.build_contexts import (
+    make_context_checker,
+    make_context_packer,
+    substitute_context_digests,
+)
 from dmsweb.cli.files.uploads import Uploads
 
 
-def check(file: str, content: bytes | None = None) -> EnsembleParseResult:
+def parse_ensemble_file(file: str, content: bytes | None = None) -> EnsembleParseResult:
     """Parse the ensemble in `file`, with placeholders resolved from the environment and the folder of the file."""
     report = ProblemReport()
-    text = resolved(file, report, content)
+    text = read_resolved_text(file, report, content)
     if text is not None:
         parsed = parse_ensemble(text)
         if report.errors:
-            named = {(error.line, error.column) for error in report.errors}
+            positions = {(error.line, error.column) for error in report.errors}
             # The report has a better message for each unresolved placeholder, so the parser's own is left out.
-            rest = [error for error in parsed.errors if (error.line, error.column) not in named]
+            rest = [error for error in parsed.errors if (error.line, error.column) not in positions]
             errors = sorted([*report.errors, *rest], key=lambda error: (error.line, error.column))
             return EnsembleParseResult(None, tuple(errors), parsed.warnings, parsed.effects)
         return parsed
     return EnsembleParseResult(None, tuple(report.errors))
 
 
-def ensemble_text(file: str, content: bytes | None = None, uploads: Uploads | None = None) -> str:
+def read_valid_ensemble_text(file: str, content: bytes | None = None, uploads: Uploads | None = None) -> str:
     """Return the ensemble in `file` (`-`: standard input) with its placeholders resolved. Raises Refusal if invalid.
 
     `content` is that of the file, if somebody has read it already: a pipe can be read only once. `uploads` gets the
     folders that must be uploaded.
     """
     report = ProblemReport()
-    text = resolved(file, report, content, uploads)
+    text = read_resolved_text(file, report, content, uploads)
     if text is None or report.errors:
         EnsembleParseResult(None, tuple(report.errors)).require_ensemble()
     parse_ensemble(text or "").require_ensemble()
     return text or ""
 
 
-def warned(session: Session, file: str, text: str, *, strict: bool) -> list[Doubt]:
+def report_ensemble_warnings(session: Session, file: str, text: str, *, strict: bool) -> list[Doubt]:
     """Print the warnings about an ensemble to stderr, before any request to a site, and return them.
 
     With `strict`, raise Refusal if there are any. The command line decides this, because a site of an earlier release
@@ -59,36 +63,40 @@ def warned(session: Session, file: str, text: str, *, strict: bool) -> list[Doub
     if strict:
         parsed.require_no_warnings()
     for problem in parsed.all_warnings:
-        session.output.log(problem_line(file, "warning", problem))
+        session.output.log(format_problem_line(file, "warning", problem))
     return [problem.document() for problem in parsed.all_warnings]
 
 
-def tell_volumes(session: Session, volumes: Iterable[answers.NamedVolume]) -> None:
+def print_volume_status(session: Session, volumes: Iterable[answers.NamedVolume]) -> None:
     """Print to stderr which volumes are new and which exist already."""
-    for one in volumes:
-        similar = f"; {one['similar']} exists already: did you mean that one?" if one["similar"] else ""
-        plain = f"volume {one['name']} {'exists already' if one['exists'] else 'is new'}{similar}"
-        session.output.log(one.get("note") or plain)
+    for volume in volumes:
+        similar = f"; {volume['similar']} exists already: did you mean that one?" if volume["similar"] else ""
+        plain = f"volume {volume['name']} {'exists already' if volume['exists'] else 'is new'}{similar}"
+        session.output.log(volume.get("note") or plain)
 
 
-def resolved(
+def read_resolved_text(
     file: str, report: ProblemReport, content: bytes | None = None, uploads: Uploads | None = None
 ) -> str | None:
     """Return the text of `file` with its placeholders resolved on this machine, or None if it cannot be read."""
     limit = NUMBERS.ensemble_max_bytes
-    text = _text(file, report) if content is None else decode_source(content, report, max_bytes=limit)
+    text = (
+        _read_file_text(file, report) if content is None else decode_source(content, report, max_bytes=limit)
+    )
     if text is None:
         return None
     folder = Path.cwd() if file == "-" else Path(file).parent
     packed = None
     if uploads is not None:
         uploads.folder = folder
-        packed = uploads.carried
+        packed = uploads.pack_if_exists
     text = resolve_placeholders(text, report, build_placeholder_sources(folder, os.environ, packed))
-    return with_contexts(text, there(folder) if uploads is None else packed_by(uploads))
+    return substitute_context_digests(
+        text, make_context_checker(folder) if uploads is None else make_context_packer(uploads)
+    )
 
 
-def _text(file: str, report: ProblemReport) -> str | None:
+def _read_file_text(file: str, report: ProblemReport) -> str | None:
     limit = NUMBERS.ensemble_max_bytes
     try:
         if file == "-":
@@ -104,10 +112,10 @@ def _text(file: str, report: ProblemReport) -> str | None:
     return None if data is None else decode_source(data, report, max_bytes=limit)
 
 
-def problem_line(file: str, word: str, problem: Problem) -> str:
+def format_problem_line(file: str, severity: str, problem: Problem) -> str:
     """Return an error or a warning as a line that begins with its place."""
     file = problem.file or file
     where = f"{file}:{problem.line}:{problem.column}" if problem.line else file
     path = f"{problem.path}: " if problem.path else ""
     hint = f"; {problem.hint}" if problem.hint else ""
-    return f"{where}: {word}: {path}{problem.message}{hint}"
+    return f"{where}: {severity}: {path}{problem.message}{hint}"

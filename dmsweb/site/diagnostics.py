@@ -21,10 +21,14 @@ from requests import RequestException
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.product import DMS
-from dmsweb.accounts.mail import mail_sender, mail_server
-from dmsweb.accounts.openid.adapter import provider_get
-from dmsweb.accounts.openid.rules.discovery import Distrusted, discovered, discovery_address
-from dmsweb.site.values import Values
+from dmsweb.accounts.mail import build_mail_connection, resolve_mail_sender
+from dmsweb.accounts.openid.adapter import fetch_provider_json
+from dmsweb.accounts.openid.rules.discovery import (
+    UntrustedProviderError,
+    build_discovery_url,
+    validate_discovery_document,
+)
+from dmsweb.site.values import EffectiveSettings
 from node.models import Peer
 from node.peers.rules.delivery import classify_connection_error
 from node.peers.services.peers import read_own_tls_fingerprint
@@ -38,7 +42,7 @@ PROXY = "Let the proxy pass on the headers Host and X-Forwarded-Proto, as deploy
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class SettingsFinding:
     """The answer of a test: how it went, what was found, and what the person can do next."""
 
     level: Literal["success", "warning", "danger"]
@@ -46,28 +50,28 @@ class Finding:
     remedy: str = ""
 
 
-def _said(fault: BaseException) -> str:
-    return ERRNO.sub("", str(fault))[:200] or type(fault).__name__
+def _describe_error(error: BaseException) -> str:
+    return ERRNO.sub("", str(error))[:200] or type(error).__name__
 
 
-def try_name() -> Finding:
+def check_site_name() -> SettingsFinding:
     """Look for a known site with the same name."""
     name = get_own_site_name()
     if Peer.objects.filter(name__iexact=name).exists():
-        return Finding(
+        return SettingsFinding(
             "warning", f"Another site is called {name}, too.", "Choose a name that tells them apart."
         )
-    return Finding("success", f"The site is called {name}, and no site that it knows has this name.")
+    return SettingsFinding("success", f"The site is called {name}, and no site that it knows has this name.")
 
 
-def try_address(values: Values) -> Finding:
+def check_site_address(values: EffectiveSettings) -> SettingsFinding:
     """Ask at the site's address who answers there."""
     address = values.text("address")
     if not address:
         remedy = (
             "Invitations name the address at which the site listens, and that may work only on this machine."
         )
-        return Finding("warning", "The site has no address.", remedy)
+        return SettingsFinding("warning", "The site has no address.", remedy)
     try:
         with httpx.Client(
             base_url=address,
@@ -75,48 +79,54 @@ def try_address(values: Values) -> Finding:
             timeout=NUMBERS.settings_test_timeout_s,
             trust_env=False,
         ) as client:
-            if fault := _answer_fault(client, address):
-                return fault
+            if problem := _find_response_problem(client, address):
+                return problem
     except httpx.HTTPError as error:
-        return Finding("danger", f"The site cannot reach {address}: {_said(error)}.", _remedy(error))
+        return SettingsFinding(
+            "danger", f"The site cannot reach {address}: {_describe_error(error)}.", _suggest_remedy(error)
+        )
     if find_loopback_only_host([address]):
         remedy = "Give a name or an address that other machines know."
-        return Finding("warning", f"This site answers at {address}, but only on this machine.", remedy)
+        return SettingsFinding(
+            "warning", f"This site answers at {address}, but only on this machine.", remedy
+        )
     if address.startswith("http://"):
         remedy = "Passwords cross the network in the clear, and other sites refuse it. Put a proxy with TLS before it."
-        return Finding("warning", f"This site answers at {address}, without encryption.", remedy)
+        return SettingsFinding("warning", f"This site answers at {address}, without encryption.", remedy)
     remedy = "The site asked from its own machine. A firewall may still keep others out."
-    return Finding("success", f"This site answers at {address}.", remedy)
+    return SettingsFinding("success", f"This site answers at {address}.", remedy)
 
 
-def _answer_fault(client: httpx.Client, address: str) -> Finding | None:
-    status, body = _handle(client)
+def _find_response_problem(client: httpx.Client, address: str) -> SettingsFinding | None:
+    status, body = _fetch_handle(client)
     if status == HTTPStatus.BAD_REQUEST:
         # Another web process may not have read the new address yet.
         time.sleep(NUMBERS.site_address_kept_s)
-        status, body = _handle(client)
+        status, body = _fetch_handle(client)
     if status != HTTPStatus.OK:
         remedy = f"Check that the address leads to this site. {PROXY}"
-        return Finding("danger", f"{address} answers with status {status}.", remedy)
+        return SettingsFinding("danger", f"{address} answers with status {status}.", remedy)
     if host_node().identity.did.encode() not in body:
-        return Finding("danger", f"Another server answers at {address}.", "Check its name and its port.")
+        return SettingsFinding(
+            "danger", f"Another server answers at {address}.", "Check its name and its port."
+        )
     if address.startswith("https://"):
         # The login page sets a cookie, whose name shows whether the site has learned of the encryption.
         with client.stream("GET", reverse("login")) as page:
             if "__Host-" not in page.headers.get("set-cookie", ""):
                 remedy = f"{PROXY} A proxy on another machine has to be in DMS_TRUSTED_PROXIES."
-                return Finding(
+                return SettingsFinding(
                     "danger", f"This site answers at {address}, but logins would fail there.", remedy
                 )
     return None
 
 
-def _handle(client: httpx.Client) -> tuple[int, bytes]:
-    with client.stream("GET", HANDLE) as answer:
-        return answer.status_code, next(answer.iter_bytes(BODY_MAX_BYTES), b"")
+def _fetch_handle(client: httpx.Client) -> tuple[int, bytes]:
+    with client.stream("GET", HANDLE) as response:
+        return response.status_code, next(response.iter_bytes(BODY_MAX_BYTES), b"")
 
 
-def _remedy(error: httpx.HTTPError) -> str:
+def _suggest_remedy(error: httpx.HTTPError) -> str:
     step = classify_connection_error(error)
     if step == "resolve":
         return "Check the spelling, or add the name to your DNS."
@@ -130,83 +140,95 @@ def _remedy(error: httpx.HTTPError) -> str:
     return f"The site listens on port {settings.DMS_PORT}. Check the port, the proxy and the firewall."
 
 
-def try_domain(values: Values) -> Finding:
+def check_apps_domain(values: EffectiveSettings) -> SettingsFinding:
     """Look up a new name below the domain of services, and compare it with the site's own."""
     domain, address = values.text("apps_domain"), values.text("address")
     if not domain:
-        return Finding(
+        return SettingsFinding(
             "warning", "Services have no domain.", "A browser opens them only on the site's own machine."
         )
-    found = _resolved(f"test-{secrets.token_hex(4)}.{domain}")
-    if not found:
+    addresses = _resolve_addresses(f"test-{secrets.token_hex(4)}.{domain}")
+    if not addresses:
         remedy = f"Add a record for *.{domain} to your DNS that leads to this site."
-        return Finding("danger", f"Names below {domain} lead nowhere.", remedy)
-    text = f"Names below {domain} lead to {', '.join(sorted(found))}"
+        return SettingsFinding("danger", f"Names below {domain} lead nowhere.", remedy)
+    text = f"Names below {domain} lead to {', '.join(sorted(addresses))}"
     if not address:
-        return Finding(
+        return SettingsFinding(
             "warning", f"{text}.", "Give the site an address, so that the test can compare the two."
         )
-    if not found & _resolved(extract_address_host(address).strip("[]")):
+    if not addresses & _resolve_addresses(extract_address_host(address).strip("[]")):
         remedy = f"Let the record for *.{domain} lead to this site or its proxy."
-        return Finding("warning", f"{text}, but {extract_address_host(address)} does not.", remedy)
+        return SettingsFinding("warning", f"{text}, but {extract_address_host(address)} does not.", remedy)
     remedy = f"The proxy needs a certificate for *.{domain}, too." if address.startswith("https://") else ""
-    return Finding("success", f"{text}, as the site's address does.", remedy)
+    return SettingsFinding("success", f"{text}, as the site's address does.", remedy)
 
 
-def _resolved(name: str) -> set[str]:
+def _resolve_addresses(name: str) -> set[str]:
     try:
-        return {str(found[4][0]) for found in socket.getaddrinfo(name, None)}
+        return {str(address_info[4][0]) for address_info in socket.getaddrinfo(name, None)}
     except (OSError, UnicodeError):
         return set()
 
 
-def try_mail(values: Values, to: str) -> Finding:
+def check_mail_server(values: EffectiveSettings, to: str) -> SettingsFinding:
     """Log in at the mail server, and send a mail if `to` names a recipient."""
     if not values.has("mail_host"):
-        return Finding(
+        return SettingsFinding(
             "warning", "The site sends no mail.", "People cannot reset a forgotten password themselves."
         )
     host = f"The server {values['mail_host']}:{values['mail_port']}"
     try:
-        with mail_server(values) as server:
+        with build_mail_connection(values) as server:
             if to:
                 name = get_own_site_name()
                 body = f"The site {name} can send mail. An administrator asked for this test."
-                server.send_messages([EmailMessage(f"A test from {name}", body, mail_sender(values), [to])])
+                server.send_messages(
+                    [EmailMessage(f"A test from {name}", body, resolve_mail_sender(values), [to])]
+                )
     except smtplib.SMTPAuthenticationError:
-        return Finding("danger", f"{host} refuses the login.", "Check the user and the password.")
-    except (smtplib.SMTPNotSupportedError, ssl.SSLError) as fault:
+        return SettingsFinding("danger", f"{host} refuses the login.", "Check the user and the password.")
+    except (smtplib.SMTPNotSupportedError, ssl.SSLError) as error:
         remedy = "Check the port and the encryption. Most servers use 587 or 465."
-        return Finding("danger", f"{host} does not fit these settings: {_said(fault).rstrip('.')}.", remedy)
-    except (smtplib.SMTPSenderRefused, smtplib.SMTPRecipientsRefused, smtplib.SMTPDataError) as fault:
-        return Finding(
-            "danger", f"{host} refuses the mail: {_said(fault)}.", "Check the sender and the recipient."
+        return SettingsFinding(
+            "danger", f"{host} does not fit these settings: {_describe_error(error).rstrip('.')}.", remedy
         )
-    except (OSError, ValueError) as fault:
-        return Finding(
-            "danger", f"{host} cannot be used: {_said(fault)}.", "Check the server's name and its port."
+    except (smtplib.SMTPSenderRefused, smtplib.SMTPRecipientsRefused, smtplib.SMTPDataError) as error:
+        return SettingsFinding(
+            "danger",
+            f"{host} refuses the mail: {_describe_error(error)}.",
+            "Check the sender and the recipient.",
+        )
+    except (OSError, ValueError) as error:
+        return SettingsFinding(
+            "danger",
+            f"{host} cannot be used: {_describe_error(error)}.",
+            "Check the server's name and its port.",
         )
     if to:
-        return Finding("success", f"{host} has taken a mail for {to}.", "Look whether it arrives.")
+        return SettingsFinding("success", f"{host} has taken a mail for {to}.", "Look whether it arrives.")
     done = "accepts the login" if values.has("mail_user") and values.has("mail_password") else "answers"
-    return Finding("success", f"{host} {done}.", "Name a recipient to send a test mail, too.")
+    return SettingsFinding("success", f"{host} {done}.", "Name a recipient to send a test mail, too.")
 
 
-def try_login(values: Values) -> Finding:
+def check_login_provider(values: EffectiveSettings) -> SettingsFinding:
     """Read the provider's description and its keys, as a login does."""
     issuer = values.text("login_issuer")
     if not issuer:
-        return Finding("success", "The site has no login provider.", "People use passwords and passkeys.")
+        return SettingsFinding(
+            "success", "The site has no login provider.", "People use passwords and passkeys."
+        )
     try:
-        provider_get(discovered(provider_get(discovery_address(issuer)), issuer)["jwks_uri"])
-    except Distrusted as fault:
+        fetch_provider_json(
+            validate_discovery_document(fetch_provider_json(build_discovery_url(issuer)), issuer)["jwks_uri"]
+        )
+    except UntrustedProviderError as error:
         remedy = "Write the address exactly as the provider does."
-        return Finding("danger", f"The site does not accept {issuer}: {fault}.", remedy)
-    except RequestException as fault:
-        why = "it does not answer" if fault.response is None else f"status {fault.response.status_code}"
-        if isinstance(fault, ValueError):
-            why = "its answer is not JSON"
+        return SettingsFinding("danger", f"The site does not accept {issuer}: {error}.", remedy)
+    except RequestException as error:
+        reason = "it does not answer" if error.response is None else f"status {error.response.status_code}"
+        if isinstance(error, ValueError):
+            reason = "its answer is not JSON"
         remedy = "Check the address, and the provider's certificate."
-        return Finding("danger", f"The site cannot read the provider at {issuer}: {why}.", remedy)
+        return SettingsFinding("danger", f"The site cannot read the provider at {issuer}: {reason}.", remedy)
     remedy = "Only a login shows whether the client id and the secret are right. Try one in a private window."
-    return Finding("success", f"{issuer} answers, and the login page offers it.", remedy)
+    return SettingsFinding("success", f"{issuer} answers, and the login page offers it.", remedy)

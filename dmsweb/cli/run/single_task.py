@@ -29,7 +29,7 @@ CPU, RAM = 0.5, "256MiB"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Single:
+class SingleTask:
     """The options of `run`. Sizes are written as in an ensemble."""
 
     executor: str
@@ -58,7 +58,7 @@ class Single:
     results: Sequence[str] = ()
     fresh_results: bool = False
 
-    def ensemble(self) -> dict[str, Any]:
+    def build_ensemble(self) -> dict[str, Any]:
         """Return the ensemble. Raises ShorthandError if a port, volume or variable cannot be read."""
         execution: dict[str, Any] = {"type": self.executor}
         if self.image:
@@ -75,7 +75,7 @@ class Single:
             execution["files"] = [{"path": FOLDER, "bundle": self.folder, "read_only": False}]
             execution["working_directory"] = FOLDER
         if self.datasets:
-            execution["files"] = [*execution.get("files", ()), *map(dataset, self.datasets)]
+            execution["files"] = [*execution.get("files", ()), *map(parse_dataset_option, self.datasets)]
         further = {
             "shm_size": self.shm_size,
             "restart_policy": self.sleep_after and "no",  # such a service may complete, as a task does
@@ -88,7 +88,7 @@ class Single:
         if self.stop_timeout is not None:
             execution["stop_grace_period"] = f"{self.stop_timeout:g}s"
         if self.environment:
-            execution["environment"] = [variable(text) for text in self.environment]
+            execution["environment"] = [validate_env_option(text) for text in self.environment]
         allocation: dict[str, Any] = {
             "type": "service" if self.sleep_after else "task",
             "executor": self.executor,
@@ -100,13 +100,13 @@ class Single:
         if self.fresh_results:
             allocation["fresh_results"] = True
         if self.volumes:
-            allocation["volume"] = [volume(text) for text in self.volumes]
+            allocation["volume"] = [parse_volume_option(text) for text in self.volumes]
         node: dict[str, Any] = {"allocations": [ALLOCATION]}
         if self.ports:
-            node["ports"] = [port(text) for text in self.ports]
+            node["ports"] = [parse_port_option(text) for text in self.ports]
         return {
             "version": "V1",
-            "metadata": {"name": self.name or self._command_line()},
+            "metadata": {"name": self.name or self._format_default_name()},
             "allocations": {ALLOCATION: allocation},
             "nodes": {NODE: node},
         } | ({"sleep_after": f"{self.sleep_after:.0f}s"} if self.sleep_after else {})
@@ -124,50 +124,52 @@ class Single:
                 ram.update(size=RAM_WITH_GPU, limit="offer")
         return resources
 
-    def _command_line(self) -> str:
+    def _format_default_name(self) -> str:
         return " ".join([*([self.image] if self.image else []), *self.command])[:LONGEST_NAME]
 
 
-def variable(text: str) -> str:
+def validate_env_option(text: str) -> str:
     """Return `text` if it has the form KEY=VALUE. Raises ShorthandError."""
     if not text.partition("=")[1]:
         raise ShorthandError(f"--env {text}: write KEY=VALUE")
     return text
 
 
-def variables(given: Sequence[str], files: Sequence[str], environ: Mapping[str, str]) -> list[str]:
+def resolve_env_options(
+    assignments: Sequence[str], files: Sequence[str], environ: Mapping[str, str]
+) -> list[str]:
     """Return the `KEY=VALUE` entries of the options --env and --env-file. Raises ShorthandError.
 
     A name alone takes its value from `environ`. --env comes before the files, and a later file before an earlier one.
     """
-    found: dict[str, str] = {}
+    from_files: dict[str, str] = {}
     for file in files:
         report = ProblemReport()
         try:
             data = read_source_file(Path(file), report, max_bytes=NUMBERS.ensemble_max_bytes)
-        except OSError as fault:
-            raise ShorthandError(f"--env-file {file}: {fault.strerror}") from None
+        except OSError as error:
+            raise ShorthandError(f"--env-file {file}: {error.strerror}") from None
         text = None if data is None else decode_source(data, report, max_bytes=NUMBERS.ensemble_max_bytes)
         if text is None:
             raise ShorthandError(f"--env-file {file}: {report.errors[0].message}")
         missing: set[str] = set()
         try:
-            found |= read_dotenv(text, chain_variables(environ, found), missing)
-        except DotenvSyntaxError as fault:
-            hint = f"; {fault.hint}" if fault.hint else ""
-            raise ShorthandError(f"--env-file {file}: line {fault.line}: {fault}{hint}") from None
+            from_files |= read_dotenv(text, chain_variables(environ, from_files), missing)
+        except DotenvSyntaxError as error:
+            hint = f"; {error.hint}" if error.hint else ""
+            raise ShorthandError(f"--env-file {file}: line {error.line}: {error}{hint}") from None
         if missing:
             raise ShorthandError(f"--env-file {file}: {', '.join(sorted(missing))} is not set")
-    entries = {name: _with_secrets(value) for name, value in found.items()}
-    for text in given:
+    entries = {name: _escape_secret_references(value) for name, value in from_files.items()}
+    for text in assignments:
         name, equals, value = text.partition("=")
         if not equals and name not in environ:
             raise ShorthandError(f"--env {text}: it is not set here; write KEY=VALUE, or export it first")
-        entries[name] = value if equals else _with_secrets(environ[name])
+        entries[name] = value if equals else _escape_secret_references(environ[name])
     return [f"{name}={value}" for name, value in entries.items()]
 
 
-def _with_secrets(value: str) -> str:
+def _escape_secret_references(value: str) -> str:
     """Return a value of a file or of the environment in which only a secret between `SECRET_DELIMITERS` is written as one."""
     return (
         value.replace("${secret:", "$${secret:")
@@ -176,23 +178,23 @@ def _with_secrets(value: str) -> str:
     )
 
 
-def port(text: str) -> dict[str, object]:
+def parse_port_option(text: str) -> dict[str, object]:
     """Return the port of the option --port. Raises ShorthandError."""
     try:
         return parse_port_shorthand(text, ALLOCATION)
-    except ShorthandError as fault:
-        raise ShorthandError(f"--port {fault}") from None
+    except ShorthandError as error:
+        raise ShorthandError(f"--port {error}") from None
 
 
-def volume(text: str) -> dict[str, object]:
+def parse_volume_option(text: str) -> dict[str, object]:
     """Return the volume of the option --volume. Raises ShorthandError."""
     try:
         return parse_volume_shorthand(text)
-    except ShorthandError as fault:
-        raise ShorthandError(f"--volume {fault}") from None
+    except ShorthandError as error:
+        raise ShorthandError(f"--volume {error}") from None
 
 
-def dataset(text: str) -> dict[str, object]:
+def parse_dataset_option(text: str) -> dict[str, object]:
     """Return the mount of the option --dataset. Raises ShorthandError."""
     name, colon, path = text.partition(":/")
     if not (name and colon and path.strip("/")):
