@@ -88,9 +88,11 @@ def main() -> int:
     with engine() if len(wanted) > 1 else nullcontext():
         for name in wanted:
             print(f"measuring {name}", file=sys.stderr, flush=True)
-            found = [item.document() for item in measure(name)] if len(wanted) == 1 else measure_apart(name)
-            broken += not found
-            results += found
+            documents = (
+                [item.document() for item in measure(name)] if len(wanted) == 1 else measure_apart(name)
+            )
+            broken += not documents
+            results += documents
     if arguments.json:
         print(json.dumps({"results": results}, indent=1))
     else:

@@ -64,15 +64,15 @@ def sites(count: int, *, docker: bool, more: Mapping[str, str] | None = None) ->
         done = subprocess.run(
             command, env=environment, check=True, capture_output=True, text=True, timeout=600
         )
-        found: dict[str, Any] = json.loads(done.stdout)
-        return found
+        document: dict[str, Any] = json.loads(done.stdout)
+        return document
 
     try:
         flags = [] if docker else ["--no-docker"]
         made = testbed("up", "--nodes", str(count), *flags)
         yield [
-            Site(one["name"], one["home"], one["url"].rstrip("/"), one["token"], one["docker"])
-            for one in made["sites"]
+            Site(site["name"], site["home"], site["url"].rstrip("/"), site["token"], site["docker"])
+            for site in made["sites"]
         ]
     finally:
         testbed("down")

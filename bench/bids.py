@@ -48,7 +48,7 @@ def rounds(
 def run() -> list[Result]:
     """Ask where all can do it, where few can, and with a wrong idea of how many there are."""
     seed = int(os.environ.get("DMS_BENCH_SEED", "1"))
-    found = {
+    outcomes = {
         "bids": rounds(seed, lambda number: True, PROVIDERS),
         "bids-1-of-100": rounds(seed, lambda number: number % 100 == 0, PROVIDERS),
         "bids-unsure": [
@@ -57,12 +57,15 @@ def run() -> list[Result]:
         ],
     }
     results = []
-    for name, asked in found.items():
-        worst = max(one.answers for one in asked)
-        enough = all(one.good >= WANTED for one in asked)
-        median_s = statistics.median(one.took_s for one in asked)
-        slowest_s, waves = max(one.took_s for one in asked), statistics.mean(one.waves for one in asked)
-        mean = statistics.mean(one.answers for one in asked)
+    for name, asked in outcomes.items():
+        worst = max(outcome.answers for outcome in asked)
+        enough = all(outcome.good >= WANTED for outcome in asked)
+        median_s = statistics.median(outcome.took_s for outcome in asked)
+        slowest_s, waves = (
+            max(outcome.took_s for outcome in asked),
+            statistics.mean(outcome.waves for outcome in asked),
+        )
+        mean = statistics.mean(outcome.answers for outcome in asked)
         print(
             f"{name}: {mean:.1f} answers (mean), {waves:.1f} waves, enough after {median_s:.2f} s (median),"
             f" {slowest_s:.2f} s (slowest)",

@@ -22,7 +22,7 @@ BAR = 2.0
 def _burners() -> str:
     """Return an ensemble of eight containers, each of which would use every core."""
     cores = os.cpu_count() or 1
-    one = {
+    allocation = {
         "type": "service",
         "executor": "docker",
         "resources": {
@@ -38,7 +38,7 @@ def _burners() -> str:
         "replicas": 8,
     }
     return json.dumps(
-        {"version": "V1", "allocations": {"burn": one}, "nodes": {"here": {"allocations": ["burn"]}}}
+        {"version": "V1", "allocations": {"burn": allocation}, "nodes": {"here": {"allocations": ["burn"]}}}
     )
 
 

@@ -94,7 +94,7 @@ class Submitter:
         self._threads.append(thread)
 
     def _submit(self, name: str, payload: dict[str, Any]) -> str:
-        there = [one for one in self._world.all("/deployments/") if one["name"] == name]
+        there = [deployment for deployment in self._world.all("/deployments/") if deployment["name"] == name]
         if there:
             return str(there[0]["id"])
         # The site may still carry out a request that we gave up. So only an error or a broken connection repeats it.
@@ -148,10 +148,13 @@ def _storm(world: World, made: Plan, report: Report) -> None:
             world.said(f"round {number + 1}")
             begun = time.monotonic()
             steps: list[tuple[float, Callable[[], None]]] = [
-                (one.at_s, lambda one=one: submitter.begin(one))  # type: ignore[misc]
-                for one in part.submissions
+                (submission.at_s, lambda deployment=submission: submitter.begin(deployment))  # type: ignore[misc]
+                for submission in part.submissions
             ]
-            steps += [(one.at_s, lambda one=one: world.inject(one)) for one in part.injections]  # type: ignore[misc]
+            steps += [
+                (injection.at_s, lambda submission=injection: world.inject(submission))
+                for injection in part.injections
+            ]  # type: ignore[misc]
             for at_s, step in sorted(steps, key=lambda pair: pair[0]):
                 time.sleep(max(0.0, begun + at_s - time.monotonic()))
                 step()
@@ -159,27 +162,29 @@ def _storm(world: World, made: Plan, report: Report) -> None:
         submitter.join()
         report.acknowledged = len(submitter.acknowledged)
         world.up()
-        names = {one.name for one in made.submissions()}
+        names = {injection.name for injection in made.submissions()}
 
         def wrong() -> list[str]:
-            found = [one for one in world.all("/deployments/") if one["name"] in names]
-            return chaos_checks.standing(made, submitter.acknowledged, found)
+            deployments = [
+                deployment for deployment in world.all("/deployments/") if deployment["name"] in names
+            ]
+            return chaos_checks.standing(made, submitter.acknowledged, deployments)
 
         if not until(lambda: not wrong(), timeout_s=SETTLED_S):
             report.faults += wrong()
         report.settled_s = time.monotonic() - quiet
-        for one in world.all("/deployments/"):
-            if one["status"] not in {"Completed", "Failed"}:
-                submitter.end(str(one["id"]))
+        for submission in world.all("/deployments/"):
+            if submission["status"] not in {"Completed", "Failed"}:
+                submitter.end(str(submission["id"]))
         until(lambda: _over(world), timeout_s=SETTLED_S)
         until(lambda: not chaos_checks.left_over(world), timeout_s=90, every_s=3)
         report.faults += chaos_checks.left_over(world)
-    found = chaos_checks.rows(world)["attempts"]
+    attempts = chaos_checks.rows(world)["attempts"]
     report.injected = world.injected
-    report.attempts = sum(map(len, found.values()))
-    report.engine_restarts = chaos_checks.engine_restarts(found)
+    report.attempts = sum(map(len, attempts.values()))
+    report.engine_restarts = chaos_checks.engine_restarts(attempts)
     report.looks = watcher.looks
-    report.faults += [f"two at once: {one}" for one in watcher.doubles]
+    report.faults += [f"two at once: {duplicate}" for duplicate in watcher.doubles]
 
 
 def _plain(world: World) -> float:
@@ -202,7 +207,7 @@ def _plain(world: World) -> float:
 
 
 def _over(world: World) -> bool:
-    return all(one["status"] in {"Completed", "Failed"} for one in world.all("/deployments/"))
+    return all(deployment["status"] in {"Completed", "Failed"} for deployment in world.all("/deployments/"))
 
 
 def run() -> list[Result]:

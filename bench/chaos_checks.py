@@ -60,21 +60,21 @@ def standing(
     plan: Plan, acknowledged: Mapping[str, str], deployments: Iterable[Mapping[str, Any]]
 ) -> list[str]:
     """Say which deployments are not (or not yet) as they must be; everything acknowledged must be there."""
-    right = {one.name: one.right for one in plan.submissions()}
-    found = list(deployments)
-    keys = {str(one["id"]) for one in found}
+    right = {deployment.name: deployment.right for deployment in plan.submissions()}
+    listed_deployments = list(deployments)
+    keys = {str(submission["id"]) for submission in listed_deployments}
     faults = [f"{name} was acknowledged and is lost" for name, key in acknowledged.items() if key not in keys]
     faults += [f"{name} was never acknowledged" for name in right if name not in acknowledged]
-    for one in found:
-        if one["status"] not in right.get(one["name"], frozenset()):
-            faults.append(f"{one['name']} is {one['status']}: {one['reason']}")
+    for deployment in listed_deployments:
+        if deployment["status"] not in right.get(deployment["name"], frozenset()):
+            faults.append(f"{deployment['name']} is {deployment['status']}: {deployment['reason']}")
     return faults
 
 
-def attempts(found: Mapping[str, list[list[Any]]]) -> list[str]:
+def attempts(attempt_rows: Mapping[str, list[list[Any]]]) -> list[str]:
     """Say where attempts of one allocation overlap, miss a number, or are open after the end."""
     faults = []
-    for allocation, entries in found.items():
+    for allocation, entries in attempt_rows.items():
         if [entry[0] for entry in entries] != list(map(str, range(1, len(entries) + 1))):
             faults.append(f"{allocation}: numbers {[entry[0] for entry in entries]}")
         for before, after in zip(entries, entries[1:], strict=False):
@@ -90,14 +90,18 @@ def left_over(world: World) -> list[str]:
     client = docker.DockerClient(base_url=world.engine.address, timeout=30)
     try:
         faults = [
-            f"container {one.name} ({one.status})"
-            for one in client.containers.list(all=True, filters={"label": "dms.node"}, ignore_removed=True)
+            f"container {container.name} ({container.status})"
+            for container in client.containers.list(
+                all=True, filters={"label": "dms.node"}, ignore_removed=True
+            )
         ]
         networks = client.networks.list(filters={"label": "dms.deployment"})
         # The node keeps one ready for the next deployment.
-        ready = [one for one in networks if one.attrs["Labels"]["dms.deployment"].startswith(SPARE)]
-        faults += [f"network {one.name}" for one in networks if one not in ready[:1]]
-        faults += [f"engine's volume {one.name}" for one in client.volumes.list()]
+        ready = [
+            network for network in networks if network.attrs["Labels"]["dms.deployment"].startswith(SPARE)
+        ]
+        faults += [f"network {network.name}" for network in networks if network not in ready[:1]]
+        faults += [f"engine's volume {volume.name}" for volume in client.volumes.list()]
     finally:
         client.close()
     for folder in ("allocations", "sandboxes"):
@@ -105,11 +109,11 @@ def left_over(world: World) -> list[str]:
         faults += (
             [f"folder {path.relative_to(world.home)}" for path in place.glob("*")] if place.is_dir() else []
         )
-    found = rows(world)
-    faults += attempts(found.pop("attempts"))
-    return faults + [f"row of {what}: {one}" for what, left in found.items() for one in left]
+    site_rows = rows(world)
+    faults += attempts(site_rows.pop("attempts"))
+    return faults + [f"row of {what}: {leftover}" for what, left in site_rows.items() for leftover in left]
 
 
-def engine_restarts(found: Mapping[str, list[list[Any]]]) -> int:
+def engine_restarts(attempt_rows: Mapping[str, list[list[Any]]]) -> int:
     """Return how many attempts ended because their engine was restarted."""
-    return sum(1 for entries in found.values() for entry in entries if entry[3] == "engine_restarted")
+    return sum(1 for entries in attempt_rows.values() for entry in entries if entry[3] == "engine_restarted")

@@ -55,7 +55,7 @@ class Plan:
 
     def submissions(self) -> list[Submission]:
         """Return every submission of every round."""
-        return [one for part in self.rounds for one in part.submissions]
+        return [submission for part in self.rounds for submission in part.submissions]
 
 
 def plan(seed: int, *, rounds: int = 3, deployments: int = 30, processes: int = 1) -> Plan:
@@ -74,12 +74,12 @@ def plan(seed: int, *, rounds: int = 3, deployments: int = 30, processes: int = 
         submissions = tuple(
             sorted(
                 (_submission(chance, kind, f"chaos-{number}-{index}") for index, kind in enumerate(batch)),
-                key=lambda one: one.at_s,
+                key=lambda event: event.at_s,
             )
         )
         faults = [Injection(_moment(chance), what) for what in (*PROCESSES, *further, WIPE)]
         faults.append(Injection(_moment(chance), ENGINE[number % len(ENGINE)], live_restore=number % 2 == 0))
-        made.append(Round(submissions, tuple(sorted(faults, key=lambda one: one.at_s))))
+        made.append(Round(submissions, tuple(sorted(faults, key=lambda event: event.at_s))))
     return Plan(seed, tuple(made), processes)
 
 
@@ -131,12 +131,12 @@ def _one(command: str, *, kind: str = "task", executor: str = "docker", health: 
     execution: dict[str, Any] = {"type": executor, "cmd": ["sh", "-c", command]}
     if executor == "docker":
         execution["image"] = IMAGE
-    one: dict[str, Any] = {
+    allocation: dict[str, Any] = {
         "type": kind,
         "executor": executor,
         "resources": {"cpu": {"cores": 0.02}, "ram": {"size": "32MiB"}, "disk": {"size": "16MiB"}},
         "execution": execution,
     }
     if health:
-        one["healthcheck"] = {"type": "command", "exec": ["sh", "-c", health], "interval": "2s"}
-    return one
+        allocation["healthcheck"] = {"type": "command", "exec": ["sh", "-c", health], "interval": "2s"}
+    return allocation

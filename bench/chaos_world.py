@@ -105,13 +105,13 @@ class World:
 
     def all(self, path: str) -> list[dict[str, Any]]:
         """Return every row of a list of the API."""
-        found: list[dict[str, Any]] = []
+        rows: list[dict[str, Any]] = []
         mark = "&" if "?" in path else "?"
         while True:
-            page = self.call(f"{path}{mark}limit=200&offset={len(found)}")
-            found += page["items"]
-            if not page["items"] or len(found) >= int(page["total"]):
-                return found
+            page = self.call(f"{path}{mark}limit=200&offset={len(rows)}")
+            rows += page["items"]
+            if not page["items"] or len(rows) >= int(page["total"]):
+                return rows
 
     def inject(self, fault: Injection) -> None:
         """Do one thing to the world."""
@@ -139,7 +139,9 @@ class World:
     def _kill(self, name: str) -> str:
         path = self.home / "run" / "processes.json"
         processes = json.loads(path.read_text())["processes"]
-        pid = next((int(one["pid"]) for one in processes if one["name"] == name and one["pid"]), 0)
+        pid = next(
+            (int(process["pid"]) for process in processes if process["name"] == name and process["pid"]), 0
+        )
         if not pid:
             return f"{name} was down already"
         os.kill(pid, signal.SIGKILL)
@@ -182,11 +184,11 @@ class Watcher:
 
     def _look(self, client: docker.DockerClient) -> None:
         seen: dict[str, str] = {}
-        for one in client.api.containers(filters={"label": "dms.allocation", "status": "running"}):
-            allocation = one["Labels"]["dms.allocation"].partition("~")[0]  # whichever instance it is
+        for container in client.api.containers(filters={"label": "dms.allocation", "status": "running"}):
+            allocation = container["Labels"]["dms.allocation"].partition("~")[0]  # whichever instance it is
             if allocation in seen:
-                self.doubles.append(f"{allocation}: {seen[allocation][:12]} and {one['Id'][:12]}")
-            seen[allocation] = one["Id"]
+                self.doubles.append(f"{allocation}: {seen[allocation][:12]} and {container['Id'][:12]}")
+            seen[allocation] = container["Id"]
         self.looks += 1
 
 

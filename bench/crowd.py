@@ -159,8 +159,10 @@ def add_array(waiting: int, *, node: Node, owner: Identity) -> Array:
     from deployments.submission.submitted_file import parse_submitted_file
     from node.wake import suppress_wakeups
 
-    one = tree(0)["allocations"]["part0"] | {"type": "task"}
-    given = parse_submitted_file({"allocations": {"work": one}, "nodes": {"here": {"allocations": ["work"]}}})
+    task = tree(0)["allocations"]["part0"] | {"type": "task"}
+    given = parse_submitted_file(
+        {"allocations": {"work": task}, "nodes": {"here": {"allocations": ["work"]}}}
+    )
     tasks, options = ArrayTaskSet.parse(f"1-{waiting}"), ArrayOptions(name="sweep")
     with suppress_wakeups():
         return submit_array(

@@ -43,7 +43,7 @@ COMMAND = ["sh", "-c", "trap exit TERM; sleep 600 & wait"]
 BLOCKS = itertools.count(100)
 
 
-def ensemble_of(count: int) -> str:
+def build_ensemble(count: int) -> str:
     allocation = {
         "type": "service",
         "executor": "docker",
@@ -74,16 +74,16 @@ def all_running(site: BenchSite, deployments: list[str]) -> float:
     starting = {"Status": ["Preparing", "Committing", "Provisioning"], "Limit": 1}
     while site.post("/dms/node/deployment/list", starting)["Deployments"] and time.monotonic() < limit:
         time.sleep(1)
-    found = [site.post("/dms/node/deployment/info", {"ID": deployment}) for deployment in deployments]
-    for deployment, info in zip(deployments, found, strict=True):
+    responses = [site.post("/dms/node/deployment/info", {"ID": deployment}) for deployment in deployments]
+    for deployment, info in zip(deployments, responses, strict=True):
         if info["Status"] != "Running":
             raise RuntimeError(f"{deployment} is {info['Status']}: {info['Reason']}")
-    return max(map(_running_at, found))
+    return max(map(_running_at, responses))
 
 
 def until_all_run(site: BenchSite, count: int, each: int) -> float:
     """Return how long `count` deployments of `each` containers take."""
-    body = {"Ensemble": ensemble_of(each), "DeadlineSeconds": PATIENCE_S}
+    body = {"Ensemble": build_ensemble(each), "DeadlineSeconds": PATIENCE_S}
     begun = time.time()
     with ThreadPoolExecutor(THREADS) as pool:
         answers = list(pool.map(lambda _: site.post("/dms/node/deployment/new", body), range(count)))

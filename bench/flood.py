@@ -26,7 +26,7 @@ def run() -> list[Result]:
     return [Result("flood others p99", flooded_ms, quiet_ms, "ms")]
 
 
-async def _flooded(found: list[Any]) -> None:
+async def _flooded(measurements: list[Any]) -> None:
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as folder:
         async with trio.open_nursery() as nursery:
             host, other = await connected(Sites(Path(folder), nursery), 2)
@@ -38,17 +38,17 @@ async def _flooded(found: list[Any]) -> None:
                 flooded_ms = await _p99(other, host, LASTS_S)
                 sent = await trio.to_thread.run_sync(flood.stdout.readline)
             print(f"sent meanwhile: {sent.strip()}", file=sys.stderr)
-            found.append((quiet_ms, flooded_ms))
+            measurements.append((quiet_ms, flooded_ms))
             nursery.cancel_scope.cancel()
 
 
-async def _p99(one: Site, to: Site, lasts_s: float) -> float:
+async def _p99(sender: Site, to: Site, lasts_s: float) -> float:
     """Ask again and again; return the 99th of 100 answers, in milliseconds."""
     took: list[float] = []
     ends_at = time.perf_counter() + lasts_s
     while time.perf_counter() < ends_at:
         begun = time.perf_counter()
-        await one.ask("carry", one.question(to), address=to.addresses[0], verb="invoke", connect_s=3.0)
+        await sender.ask("carry", sender.question(to), address=to.addresses[0], verb="invoke", connect_s=3.0)
         took.append((time.perf_counter() - begun) * 1000)
         await trio.sleep(EVERY_S)
     return statistics.quantiles(took, n=100)[98]

@@ -190,15 +190,15 @@ def _varint(number: int) -> bytes:
 def main() -> None:
     """Tell who they are, flood, tell how much."""
     flooders = [kind(sys.argv[1], float(sys.argv[2])) for kind in (Flooder, Chatterer)]
-    print(json.dumps({"ids": [str(one.host.get_id()) for one in flooders]}), flush=True)
+    print(json.dumps({"ids": [str(flooder.host.get_id()) for flooder in flooders]}), flush=True)
     trio.run(_together, flooders)
-    print(json.dumps(sum((one.sent for one in flooders), Counter[str]())), flush=True)
+    print(json.dumps(sum((flooder.sent for flooder in flooders), Counter[str]())), flush=True)
 
 
 async def _together(flooders: list[Flooder]) -> None:
     async with trio.open_nursery() as nursery:
-        for one in flooders:
-            nursery.start_soon(one.run)
+        for flooder in flooders:
+            nursery.start_soon(flooder.run)
 
 
 if __name__ == "__main__":

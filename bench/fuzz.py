@@ -194,10 +194,10 @@ class Fuzzer:
 
     def _replaced(self, data: bytes) -> bytes:
         """Put a word where a member's value was."""
-        found = [at for at, letter in enumerate(data) if letter == 0x3A]  # a colon
-        if not found:
+        positions = [at for at, letter in enumerate(data) if letter == 0x3A]  # a colon
+        if not positions:
             return data
-        at = self._draw.choice(found) + 1
+        at = self._draw.choice(positions) + 1
         end = min(
             (place for mark in b",}]" if (place := data.find(bytes([mark]), at)) >= 0), default=len(data)
         )

@@ -57,7 +57,7 @@ def run() -> list[Result]:
     ]
 
 
-async def _many(found: list[Any]) -> None:
+async def _many(measurements: list[Any]) -> None:
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as folder:
         async with trio.open_nursery() as nursery:
             sites = await connected(Sites(Path(folder), nursery), MANY)
@@ -77,11 +77,11 @@ async def _many(found: list[Any]) -> None:
             def heard(data: bytes, by: int) -> list[float]:
                 return [site.heard[data] for site in sites if site.number != by and data in site.heard]
 
-            found.append(await _told(sent, heard, MANY - 1))
+            measurements.append(await _told(sent, heard, MANY - 1))
             nursery.cancel_scope.cancel()
 
 
-async def _many_bare(found: list[Any]) -> None:
+async def _many_bare(measurements: list[Any]) -> None:
     async with bare(MANY, NUMBERS.p2p_wanted_max) as made, trio.open_nursery() as nursery:
         came: list[dict[bytes, float]] = [{} for _ in made]
         for number, (_, _, subscription, _) in enumerate(made):
@@ -98,9 +98,11 @@ async def _many_bare(found: list[Any]) -> None:
             await trio.sleep(max(0.0, 1 / PER_S - (time.perf_counter() - begun)))
 
         def heard(data: bytes, by: int) -> list[float]:
-            return [one[data] for number, one in enumerate(came) if number != by and data in one]
+            return [
+                arrivals[data] for number, arrivals in enumerate(came) if number != by and data in arrivals
+            ]
 
-        found.append(await _told(sent, heard, MANY - 1))
+        measurements.append(await _told(sent, heard, MANY - 1))
         nursery.cancel_scope.cancel()
 
 
@@ -125,23 +127,23 @@ async def _told(
     return statistics.median(to_all), missing(), others * len(sent)
 
 
-async def _two(found: list[Any]) -> None:
+async def _two(measurements: list[Any]) -> None:
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as folder:
         async with trio.open_nursery() as nursery:
-            one, two = await connected(Sites(Path(folder), nursery), 2)
-            await until(functools.partial(joined, [one, two]), 30.0)
+            first, second = await connected(Sites(Path(folder), nursery), 2)
+            await until(functools.partial(joined, [first, second]), 30.0)
             sent = 0
             begun = time.perf_counter()
             async with trio.open_nursery() as publishing:
                 for number in range(int(TWO_PER_S * TWO_S)):
                     # Signing is not what is measured: it happens on the way, and the pace is kept all the same.
-                    publishing.start_soon(_published, one, one.envelope())
+                    publishing.start_soon(_published, first, first.envelope())
                     sent += 1
                     await trio.sleep(max(0.0, begun + number / TWO_PER_S - time.perf_counter()))
             with trio.move_on_after(ARRIVE_S):
-                while len(two.heard) < sent:
+                while len(second.heard) < sent:
                     await trio.sleep(0.2)
-            found.append((sent - len(two.heard), sent))
+            measurements.append((sent - len(second.heard), sent))
             nursery.cancel_scope.cancel()
 
 

@@ -29,7 +29,7 @@ def run() -> list[Result]:
     return [Result.at_most(BAR, "heal 6", ours, floor, "s")]
 
 
-async def _healed(found: list[Any]) -> None:
+async def _healed(measurements: list[Any]) -> None:
     cut_s = float(os.environ.get("DMS_BENCH_CUT_S", "120"))
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as folder:
         async with trio.open_nursery() as nursery:
@@ -41,7 +41,7 @@ async def _healed(found: list[Any]) -> None:
             await sites.cut(here, there)
 
             async def apart() -> bool:
-                for site, others in [(one, there) for one in here] + [(one, here) for one in there]:
+                for site, others in [(site, there) for site in here] + [(site, here) for site in there]:
                     states = await site.states()
                     if any(states.get(other.peer_id) == "alive" for other in others):
                         return False
@@ -50,5 +50,5 @@ async def _healed(found: list[Any]) -> None:
             await until(apart, max(60.0, cut_s), 0.5)
             await trio.sleep_until(begun + cut_s)
             sites.mend()
-            found.append(await until(lambda: full(everybody, ids), 120.0))
+            measurements.append(await until(lambda: full(everybody, ids), 120.0))
             nursery.cancel_scope.cancel()

@@ -170,10 +170,10 @@ class Sites:
 
     async def cut(self, here: Sequence[Site], there: Sequence[Site]) -> None:
         """Take away the links between these and those."""
-        pairs = [(one.peer_id, other.peer_id) for one in here for other in there]
-        self._apart = {*pairs, *((other, one) for one, other in pairs)}
-        for one, other in self._apart:
-            await self._networks[one].close_peer(ID.from_string(other))
+        pairs = [(site.peer_id, other.peer_id) for site in here for other in there]
+        self._apart = {*pairs, *((other, site) for site, other in pairs)}
+        for site, other in self._apart:
+            await self._networks[site].close_peer(ID.from_string(other))
 
     def mend(self) -> None:
         """Give all links back."""
@@ -237,24 +237,26 @@ async def bare(count: int, neighbours: int) -> AsyncIterator[list[Any]]:
     silence_library_logs()
     draw = random.Random(1)  # noqa: S311 - a graph of a bench
     async with AsyncExitStack() as stack:
-        found: list[Any] = []
+        hosts: list[Any] = []
         for _ in range(count):
             where = f"/ip4/127.0.0.1/tcp/{free_port()}"
             parts = build_host(HostSettings(secrets.token_bytes(32), (where,)))
             network = parts.host.get_network()
             # Our own part does not run here, and would have whoever connects wait for it.
-            network.notifees = [one for one in network.notifees if not isinstance(one, PubsubNotifee)]
+            network.notifees = [
+                notifee for notifee in network.notifees if not isinstance(notifee, PubsubNotifee)
+            ]
             pubsub: Any = Pubsub(parts.host, parts.router, strict_signing=True)
             await stack.enter_async_context(parts.host.run(listen_addrs=[multiaddr.Multiaddr(where)]))
             await stack.enter_async_context(background_trio_service(pubsub))
             await stack.enter_async_context(background_trio_service(parts.router))
             await pubsub.wait_until_ready()
-            found.append((parts.host, pubsub, await pubsub.subscribe(TOPIC), where))
-        for number, (host, *_) in enumerate(found):
-            others = found[:number]
+            hosts.append((parts.host, pubsub, await pubsub.subscribe(TOPIC), where))
+        for number, (host, *_) in enumerate(hosts):
+            others = hosts[:number]
             for other, _, _, where in draw.sample(others, min(neighbours, len(others))):
                 await host.get_network().dial_addr(multiaddr.Multiaddr(where), other.get_id())
-        yield found
+        yield hosts
 
 
 def ended(scenario: Callable[[list[Any]], Any]) -> Any:
@@ -295,4 +297,4 @@ async def full(sites: list[Site], everybody: set[str]) -> bool:
 async def joined(sites: list[Site]) -> bool:
     """Say whether each of these knows of all whom it is connected with that they want the topic."""
     rows = [(await site.ask("peers"))["peers"] for site in sites]
-    return all(one and all(TOPIC in row["topics"] for row in one.values()) for one in rows)
+    return all(row and all(TOPIC in row["topics"] for row in row.values()) for row in rows)

@@ -55,4 +55,7 @@ def _processes(site: BenchSite) -> list[psutil.Process]:
 def processor_s(site: BenchSite) -> float:
     """Return the processor time that all processes of a site have taken."""
     times = [process.cpu_times() for process in _processes(site)]
-    return sum(one.user + one.system + one.children_user + one.children_system for one in times)
+    return sum(
+        cpu_times.user + cpu_times.system + cpu_times.children_user + cpu_times.children_system
+        for cpu_times in times
+    )

@@ -22,7 +22,7 @@ def run() -> list[Result]:
     return [Result("join 20", ours, floor, "s")]
 
 
-async def _joined(found: list[Any]) -> None:
+async def _joined(measurements: list[Any]) -> None:
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as folder:
         async with trio.open_nursery() as nursery:
             sites = Sites(Path(folder), nursery)
@@ -38,5 +38,5 @@ async def _joined(found: list[Any]) -> None:
                             known[site.number] = time.perf_counter() - begun
                     await trio.sleep(0.05)
                 rows.append((max(known.values()) if len(known) == OTHERS else 60.0, known.get(0, 60.0)))
-            found.append(rows)
+            measurements.append(rows)
             nursery.cancel_scope.cancel()

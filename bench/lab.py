@@ -207,20 +207,20 @@ class Lab:
 
 def run() -> list[Result]:
     """Simulate the month, and compare weights, use and waits with their bars."""
-    found = Lab(int(os.environ.get("DMS_BENCH_SEED", "1"))).run()
-    print(f"lab: {found}", file=sys.stderr)
-    worst = max(abs(part) for part in found.off)
+    outcome = Lab(int(os.environ.get("DMS_BENCH_SEED", "1"))).run()
+    print(f"lab: {outcome}", file=sys.stderr)
+    worst = max(abs(part) for part in outcome.off)
     return [
         Result("lab-shares", worst, 0.0, "of an entitlement", OFF_BAR, worst <= OFF_BAR),
         Result(
-            "lab-busy", found.busy, 1.0, "of the cores while work waits", BUSY_BAR, found.busy >= BUSY_BAR
+            "lab-busy", outcome.busy, 1.0, "of the cores while work waits", BUSY_BAR, outcome.busy >= BUSY_BAR
         ),
         Result(
             "lab-longest-wait",
-            found.longest_wait_s / 3_600,
+            outcome.longest_wait_s / 3_600,
             0.0,
             "h",
             WAIT_BAR_S / 3_600,
-            found.longest_wait_s <= WAIT_BAR_S,
+            outcome.longest_wait_s <= WAIT_BAR_S,
         ),
     ]

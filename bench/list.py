@@ -95,7 +95,7 @@ def run() -> list[Result]:
     }
     for key, counts in grown.items():
         print(f"{key[2]} as {key[1]}: {counts[0]} queries became {counts[1]}", file=sys.stderr)
-    asked, asked_few = (max(taken.queries for taken in found.values()) for found in (many, few))
+    asked, asked_few = (max(taken.queries for taken in measurements.values()) for measurements in (many, few))
     results.append(Result("list-queries", asked, asked_few, "queries", asked_few, not grown))
     return results
 
@@ -141,17 +141,17 @@ def place() -> dict[str, Any]:
 
 def _measure(clients: dict[str, Client], count: int) -> dict[tuple[str, str, str], Taken]:
     """Return for each way to ask, and each who asks, what it took."""
-    found = {}
+    measurements = {}
     for name, paths in ASKED.items():
         for person, client in clients.items():
             if name == "list-admin" and person != "admin":
                 continue
             for path in paths:
-                found[(name, person, path)] = ask(client, path.format(**places_of(count)))
-    return found
+                measurements[(name, person, path)] = ask(client, path.format(**build_places(count)))
+    return measurements
 
 
-def places_of(count: int) -> dict[str, object]:
+def build_places(count: int) -> dict[str, object]:
     """Return what the addresses are filled in with when there are `count`."""
     import hashlib
 

@@ -124,7 +124,7 @@ async def _log_in(site: BenchSite, address: int) -> bool:
 async def _pages(viewer: httpx.AsyncClient, seconds: float) -> list[float]:
     """Open the page so often a second, whether or not the one before has come; return milliseconds of each."""
 
-    async def one() -> float:
+    async def time_page() -> float:
         began = time.perf_counter()
         answer = await viewer.get(PAGE)
         if answer.status_code != 200:
@@ -134,7 +134,7 @@ async def _pages(viewer: httpx.AsyncClient, seconds: float) -> list[float]:
     began, tasks = time.perf_counter(), []
     for number in range(int(PAGES_PER_S * seconds)):
         await asyncio.sleep(max(0.0, began + number / PAGES_PER_S - time.perf_counter()))
-        tasks.append(asyncio.create_task(one()))
+        tasks.append(asyncio.create_task(time_page()))
     return await asyncio.gather(*tasks)
 
 

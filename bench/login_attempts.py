@@ -23,10 +23,10 @@ FIRST = 2  # 127.0.0.2 and on
 
 def csrf(page: str) -> str:
     """Return the token in a page's form."""
-    found = re.search(r'name="csrfmiddlewaretoken" value="([^"]+)"', page)
-    if found is None:
+    match = re.search(r'name="csrfmiddlewaretoken" value="([^"]+)"', page)
+    if match is None:
         raise AssertionError("the page has no form")
-    return found.group(1)
+    return match.group(1)
 
 
 def client_at(url: str, number: int) -> httpx.AsyncClient:

@@ -41,7 +41,7 @@ def problem(seed: int, edge_ms: float) -> PlacementProblem:
             for name in names
             for peer in chance.sample(peers, BIDS_EACH)
         ],
-        [EdgeSpec(one, other, edge_ms) for one, other in (chance.sample(names, 2) for _ in range(EDGES))],
+        [EdgeSpec(first, other, edge_ms) for first, other in (chance.sample(names, 2) for _ in range(EDGES))],
         Links(places=places),
         {peer: _amount(chance.randint(200, 800)) for peer in peers},
     )
@@ -107,15 +107,15 @@ def _ensembles(seed: int) -> list[Result]:
         for edge_ms in EDGES_MS:
             asked = problem(seed + number, edge_ms)
             started = time.perf_counter()
-            found = solve_placement(asked)
+            placement = solve_placement(asked)
             taken[edge_ms].append((time.perf_counter() - started) * 1000)
-            if not found.is_complete:
+            if not placement.is_complete:
                 raise AssertionError(f"nothing was found for edges of {edge_ms:g} ms, seed {seed + number}")
             started = time.perf_counter()
             look_at_all(asked)
             floors.append((time.perf_counter() - started) * 1000)
-            if not found.optimal:
-                gaps.append(found.cost / solve_placement(asked, exact_steps=LONG_STEPS).cost)
+            if not placement.optimal:
+                gaps.append(placement.cost / solve_placement(asked, exact_steps=LONG_STEPS).cost)
     slowest, floor = max(statistics.median(each) for each in taken.values()), statistics.median(floors)
     gap = statistics.mean(gaps) if gaps else 1.0
     return [

@@ -34,7 +34,7 @@ PAUSE_S, REST_S = 2.0, 20.0
 @contextmanager
 def _deployed(home: Site, *places: Site) -> Iterator[tuple[str, float]]:
     """Run one container on each place; give the deployment's id, and the seconds until it was Running."""
-    peers = [json.loads(Path(one.home, "run", "site.json").read_text())["peer_id"] for one in places]
+    peers = [json.loads(Path(place.home, "run", "site.json").read_text())["peer_id"] for place in places]
     ensemble = {
         "version": "V1",
         "allocations": {f"a{number}": SLEEPER for number in range(len(peers))},
@@ -57,14 +57,14 @@ def _start_s(home: Site, *places: Site) -> float:
 
 def _container(site: Site, label: str) -> dict[str, Any]:
     with closing(docker.APIClient(site.docker)) as engine:
-        (found,) = engine.containers(filters={"label": f"{LABEL}.{label}"})
-        return dict(engine.inspect_container(found["Id"]))
+        (container,) = engine.containers(filters={"label": f"{LABEL}.{label}"})
+        return dict(engine.inspect_container(container["Id"]))
 
 
 def _workload(site: Site) -> End:
-    found = _container(site, "allocation")
-    (network,) = found["NetworkSettings"]["Networks"].values()
-    return End(f"/proc/{found['State']['Pid']}/ns/net", network["IPAddress"])
+    container = _container(site, "allocation")
+    (network,) = container["NetworkSettings"]["Networks"].values()
+    return End(f"/proc/{container['State']['Pid']}/ns/net", network["IPAddress"])
 
 
 def _router_mb(site: Site) -> float:
@@ -109,7 +109,7 @@ def run() -> list[Result]:
         }
         starts = in_turns(SPREAD_STARTS, spread)
         return [
-            *_traffic(home, guarded, [End(f"/run/netns/{one.netns}", one.address) for one in plans[:2]]),
+            *_traffic(home, guarded, [End(f"/run/netns/{plan.netns}", plan.address) for plan in plans[:2]]),
             Result("network-start", *starts, "s"),
             Result.at_most(FIREWALL_BAR, "network-firewall-start", *guests, "s"),
         ]

@@ -25,7 +25,7 @@ import psutil
 from bench import deploy_one, idle
 from bench.deploy_50 import COMMAND, CORES, COUNT, PATIENCE_S, RAM_MIB, THREADS
 from bench.deploy_one import IMAGE
-from bench.nomad_agent import CORE_MHZ, Agent, seconds_of
+from bench.nomad_agent import CORE_MHZ, Agent, time_command
 from bench.result import Result
 from bench.site import ROOT, BenchSite
 from bench.turns import in_turns
@@ -203,7 +203,7 @@ def commands(site: BenchSite, agent: Agent, figures: Collection[str]) -> list[Re
             ours, theirs = words[figure]
             print(figure, file=sys.stderr, flush=True)
             turns: dict[str, Callable[[], float]] = {
-                "ours": partial(seconds_of, [str(ROOT / "dms"), *ours], environment),
+                "ours": partial(time_command, [str(ROOT / "dms"), *ours], environment),
                 "Nomad": partial(agent.timed, *theirs),
             }
             results.append(Result.within(MORE_S[figure], figure, *in_turns(AT_HAND.rounds, turns), "s"))

@@ -72,7 +72,7 @@ plugin "docker" {{
 """
 
 
-def seconds_of(command: list[str], environment: Mapping[str, str]) -> float:
+def time_command(command: list[str], environment: Mapping[str, str]) -> float:
     """Return how long a command takes, which must succeed."""
     begun = time.perf_counter()
     done = subprocess.run(
@@ -83,7 +83,7 @@ def seconds_of(command: list[str], environment: Mapping[str, str]) -> float:
     return time.perf_counter() - begun
 
 
-def _enter_network_of(pid: int) -> None:
+def _enter_process_network(pid: int) -> None:
     """Move the calling thread into the network namespace of a process."""
     with Path(f"/proc/{pid}/ns/net").open("rb") as namespace:
         if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
@@ -112,7 +112,7 @@ class Agent:
 
     def timed(self, *words: str) -> float:
         """Return the seconds that `nomad WORDS` takes. It gets the namespace of the thread that starts it."""
-        return self._callers.submit(seconds_of, ["nomad", *words], NO_SETTINGS).result()
+        return self._callers.submit(time_command, ["nomad", *words], NO_SETTINGS).result()
 
     def __enter__(self) -> Self:
         self._folder.mkdir()
@@ -127,7 +127,7 @@ class Agent:
                 raise self._fault()
             self._client = stack.enter_context(httpx.Client(base_url=API, timeout=60, trust_env=False))
             self._callers = stack.enter_context(
-                ThreadPoolExecutor(self._threads, initializer=_enter_network_of, initargs=(process.pid,))
+                ThreadPoolExecutor(self._threads, initializer=_enter_process_network, initargs=(process.pid,))
             )
             limit = time.monotonic() + START_S
             while not self._is_ready():

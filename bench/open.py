@@ -93,10 +93,10 @@ def run() -> list[Result]:
             address = re.search(r'"priv_addr": "([\d.]+)"', json.dumps(shown))
             assert address
             try:
-                found = _measure(site, folder, address[1])
+                measurements = _measure(site, folder, address[1])
             finally:
                 site.cli("shutdown", "bench", "--wait")
-            return found + travel.measured(site, folder)
+            return measurements + travel.measured(site, folder)
 
 
 def _measure(site: BenchSite, folder: Path, address: str) -> list[Result]:
@@ -182,7 +182,7 @@ def _first_ms(way: Way) -> float:
 async def _idle_mb(site: BenchSite, host: str, cookie: str) -> float:
     """Return how much memory the web process takes for idle WebSockets."""
     processes = json.loads((site.home / "run" / "processes.json").read_text())["processes"]
-    web = psutil.Process(next(one["pid"] for one in processes if one["name"] == "web"))
+    web = psutil.Process(next(connection["pid"] for connection in processes if connection["name"] == "web"))
 
     async def opened() -> ClientConnection:
         return await connect(
@@ -204,5 +204,5 @@ async def _idle_mb(site: BenchSite, host: str, cookie: str) -> float:
             await held[-1].recv()
         return float(web.memory_full_info().uss - before) / 1e6
     finally:
-        for one in held:
-            await one.close()
+        for process in held:
+            await process.close()

@@ -42,8 +42,8 @@ def _ours(site: BenchSite, turn: int) -> float:
     name = f"output-{turn}"
     command = [str(ROOT / "dms"), "run", "--cpu", "1", "--name", name, IMAGE, "--", *COMMAND]
     last = _read(command, os.environ | {"DMS_HOME": str(site.home)})
-    found = site.post("/dms/node/deployment/info", {"ID": name})
-    return SIZE / (last - datetime.fromisoformat(found["Allocations"][0]["started_at"]).timestamp())
+    response = site.post("/dms/node/deployment/info", {"ID": name})
+    return SIZE / (last - datetime.fromisoformat(response["Allocations"][0]["started_at"]).timestamp())
 
 
 def _docker_run(turn: int) -> float:

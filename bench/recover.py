@@ -17,7 +17,7 @@ from typing import Any
 
 import docker
 
-from bench.deploy_50 import all_running, ensemble_of
+from bench.deploy_50 import all_running, build_ensemble
 from bench.result import Result
 from bench.site import BenchSite
 
@@ -40,8 +40,8 @@ def _containers(deployment: str) -> dict[str, str]:
     """Return the deployment's running containers with the moments they were started."""
     client = docker.from_env()
     try:
-        found = client.containers.list(filters={"label": f"dms.deployment={deployment}"})
-        return {str(one.id): str(one.attrs["State"]["StartedAt"]) for one in found}
+        containers = client.containers.list(filters={"label": f"dms.deployment={deployment}"})
+        return {str(container.id): str(container.attrs["State"]["StartedAt"]) for container in containers}
     finally:
         client.close()
 
@@ -58,7 +58,7 @@ def run() -> list[Result]:
     """Deploy, kill, start again, and watch."""
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as folder, BenchSite(Path(folder) / "home") as site:
         site.cli("onboard", "--cpu", "1", "--ram", "6GiB", "--disk", "6GiB", "--no-gpu")
-        body = {"Ensemble": ensemble_of(COUNT), "DeadlineSeconds": 300}
+        body = {"Ensemble": build_ensemble(COUNT), "DeadlineSeconds": 300}
         deployment = site.post("/dms/node/deployment/new", body)["EnsembleID"]
         all_running(site, [deployment])
         before = _containers(deployment)

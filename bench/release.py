@@ -45,12 +45,12 @@ def run() -> list[Result]:
                 site.onboard()
                 deploy_one.until_running(site)  # builds the image
             task_bar = TIME_BAR if is_version_at_least(_read_version(folder / "code"), "0.4.0") else TASK_BAR
-            one = _in_turns(sites, deploy_one.ROUNDS, deploy_one.until_running)
+            single_deployment = _in_turns(sites, deploy_one.ROUNDS, deploy_one.until_running)
             fifty = _in_turns(sites, deploy_50.ROUNDS, _fifty)
             task = _in_turns(sites, TASKS.rounds, _processor_ms)
         memory = _in_turns(sites, 1, _memory)
     return [
-        Result.at_most(TIME_BAR, "release-one", *one, "s"),
+        Result.at_most(TIME_BAR, "release-one", *single_deployment, "s"),
         Result.at_most(TIME_BAR, "release-fifty", *fifty, "s"),
         Result.at_most(task_bar, "release-task", *task, "ms"),
         Result.at_most(MEMORY_BAR, "release-memory", *memory, "MB"),

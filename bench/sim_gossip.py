@@ -20,22 +20,22 @@ COST_BAR = 1.1
 
 def run() -> list[Result]:
     """Run each size with each seed."""
-    found = {
+    spreads_by_case = {
         count: [spread(count, seed, loss=LOSS) for seed in range(1, seeds + 1)]
         for count, seeds in SEEDS.items()
     }
     results = []
     for count, bar_s in BARS_S.items():
-        worst, floor = max(map(_all_s, found[count])), _floor(count)
+        worst, floor = max(map(_all_s, spreads_by_case[count])), _floor(count)
         results.append(Result(f"sim-gossip-{count}", worst, floor, "simulated s", bar_s, worst < bar_s))
-    few = _sends(found[100])
+    few = _sends(spreads_by_case[100])
     for count in BARS_S:
-        each = _sends(found[count])
+        each = _sends(spreads_by_case[count])
         passed = each <= few * COST_BAR
         results.append(
             Result(f"sim-gossip-cost-{count}", each, few, "messages a member", COST_BAR, passed, "ratio")
         )
-    for count, spreads in found.items():
+    for count, spreads in spreads_by_case.items():
         print(f"{count}: {spreads[0]}", file=sys.stderr)
     return results
 
@@ -44,9 +44,9 @@ def _floor(count: int) -> float:
     return _all_s(spread(count, 1, loss=0.0))
 
 
-def _all_s(found: Spread) -> float:
-    return float("inf") if found.all_s is None else found.all_s
+def _all_s(outcome: Spread) -> float:
+    return float("inf") if outcome.all_s is None else outcome.all_s
 
 
 def _sends(spreads: list[Spread]) -> float:
-    return max(found.sends_each for found in spreads)
+    return max(outcome.sends_each for outcome in spreads)

@@ -46,8 +46,8 @@ def _measure(count: int) -> dict[str, float]:
     deployment = _running(count)
     changes = {"step-at-rest": lambda deployment: None, "step-one-changed": _end_one}
     return {
-        name: statistics.median(_step_ms(deployment, one) for _ in range(ROUNDS))
-        for name, one in changes.items()
+        name: statistics.median(_step_ms(deployment, change) for _ in range(ROUNDS))
+        for name, change in changes.items()
     }
 
 

@@ -38,7 +38,7 @@ def _submitted(site: Site) -> tuple[list[str], float]:
     keys: list[str] = []
     lock = threading.Lock()
 
-    def one(number: int) -> None:
+    def submit_task(number: int) -> None:
         wait_s = begun + number / PER_S - time.monotonic()
         if wait_s > 0:
             time.sleep(wait_s)
@@ -49,7 +49,7 @@ def _submitted(site: Site) -> tuple[list[str], float]:
             keys.append(key)
 
     with ThreadPoolExecutor(32) as pool:
-        list(pool.map(one, range(COUNT)))
+        list(pool.map(submit_task, range(COUNT)))
     return keys, COUNT / (time.monotonic() - begun)
 
 

@@ -32,7 +32,7 @@ WARM_BYTES = 2 * LARGE_BYTES
 def measured(site: BenchSite, folder: Path) -> list[Result]:
     """Measure uploads and results of both kinds."""
     session = Session(home=Home(site.home))
-    found = []
+    results = []
     for name, make, amount, unit in (
         ("large", _large, LARGE_BYTES / 1e6, "MB/s"),
         ("small", _small, SMALL_FILES, "files/s"),
@@ -51,8 +51,8 @@ def measured(site: BenchSite, folder: Path) -> list[Result]:
         floor = amount / min(floors)
         for what, seconds in (("upload", ups), ("results", backs)):
             ours = amount / min(seconds)
-            found.append(Result.at_least(0.5, f"{what}-{name}", ours, floor, unit))
-    return found
+            results.append(Result.at_least(0.5, f"{what}-{name}", ours, floor, unit))
+    return results
 
 
 def _seconds(work: Callable[[], object]) -> float:
@@ -108,10 +108,10 @@ def _results(site: BenchSite, session: Session, source: Path, target: Path) -> l
     command = ["run", "--upload", str(source), "--results", f".:{target}", "dms.local/base:1", "--", "true"]
     site.cli(*command, timeout_s=1_200)
     row = json.loads(site.cli("get", "allocations", "--json"))["items"][0]
-    found = []
+    rows = []
     for _ in range(ROUNDS):
         shutil.rmtree(target)
         results = ResultsDownloader(session, [ResultMapping("/work", target)])
-        found.append(_seconds(partial(results.download, "bench", row["id"])))
+        rows.append(_seconds(partial(results.download, "bench", row["id"])))
     shutil.rmtree(target)
-    return found
+    return rows

@@ -138,7 +138,7 @@ def _sustained(once: Callable[[], None]) -> float:
         return done
 
     with ThreadPoolExecutor(THREADS) as pool:
-        return sum(found.result() for found in [pool.submit(asker) for _ in range(THREADS)]) / SUSTAINED_S
+        return sum(future.result() for future in [pool.submit(asker) for _ in range(THREADS)]) / SUSTAINED_S
 
 
 if __name__ == "__main__":

@@ -174,8 +174,8 @@ def _rest(deployment: str) -> None:
     with closing(docker.from_env()) as engine:
 
         def ended() -> bool:
-            found = engine.api.containers(filters={"label": f"dms.deployment={deployment}"})
-            return len(found) <= len(OTHERS) + 2
+            containers = engine.api.containers(filters={"label": f"dms.deployment={deployment}"})
+            return len(containers) <= len(OTHERS) + 2
 
         wait_for(ended, what="the former instances to end", timeout_s=60, every_s=0.2)
 

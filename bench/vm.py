@@ -63,15 +63,17 @@ class Guests:
 
     def ours(self) -> float:
         """Return the seconds from the acceptance of a deployment to the guest's shell."""
-        before = {one.id for one in self.engine.containers.list(all=True)}
+        before = {container.id for container in self.engine.containers.list(all=True)}
         deployed = self.site.cli("deploy", "-f", str(self.folder / "vm.json"), "--name", "guest", "--json")
         shown = json.loads(self.site.cli("show", json.loads(deployed)["id"], "--json"))
         until = time.monotonic() + WAIT_S
         while time.monotonic() < until:
-            for one in self.engine.containers.list(filters={"ancestor": REFERENCE}):
-                for line in one.logs(timestamps=True).splitlines() if one.id not in before else ():
+            for container in self.engine.containers.list(filters={"ancestor": REFERENCE}):
+                for line in (
+                    container.logs(timestamps=True).splitlines() if container.id not in before else ()
+                ):
                     if UP in line:
-                        self.container = one
+                        self.container = container
                         return moment(line.split()[0].decode()) - moment(shown["created_at"])
             time.sleep(0.2)
         told = [self.site.cli(command, shown["id"]) for command in ("show", "logs")]

@@ -68,10 +68,10 @@ def round_trip_ms(sender: End, receiver: End) -> float:
 
 
 @contextmanager
-def bare_tunnel(one: End, other: End) -> Iterator[tuple[End, End]]:
+def bare_tunnel(first: End, other: End) -> Iterator[tuple[End, End]]:
     """Join two machines by WireGuard with the routers' program and MTU; give both ends of the tunnel."""
     keys = [run_program("wg", "genkey") for _ in range(2)]
-    inner = End(one.netns, "10.215.255.1"), End(other.netns, "10.215.255.2")
+    inner = End(first.netns, "10.215.255.1"), End(other.netns, "10.215.255.2")
     with ExitStack() as stack:
         for near, far in ((0, 1), (1, 0)):
             end, name = inner[near], f"wg{secrets.token_hex(4)}"
@@ -83,7 +83,7 @@ def bare_tunnel(one: End, other: End) -> Iterator[tuple[End, End]]:
                 inner[far].address,
             )
             own = ("listen-port", TUNNEL_PORT, "private-key", "/dev/stdin")
-            endpoint = ("endpoint", f"{(one, other)[far].address}:{TUNNEL_PORT}")
+            endpoint = ("endpoint", f"{(first, other)[far].address}:{TUNNEL_PORT}")
             run_program(*end.command("wg", "set", name, *own, *peer, *endpoint), stdin=keys[near])
             run_program(*end.command("ip", "addr", "add", f"{end.address}/30", "dev", name))
             run_program(*end.command("ip", "link", "set", name, "mtu", str(MTU), "up"))

@@ -51,7 +51,9 @@ def _sshd(folder: Path) -> Iterator[str]:
     if os.geteuid() == 0:
         Path("/run/sshd").mkdir(exist_ok=True)
     program = shutil.which("sshd") or "/usr/sbin/sshd"
-    with subprocess.Popen([program, "-D", "-f", os.devnull, *(f"-o{one}" for one in options)]) as server:
+    with subprocess.Popen(
+        [program, "-D", "-f", os.devnull, *(f"-o{option}" for option in options)]
+    ) as server:
         try:
             yield (
                 f"Host {FLOOR}\n HostName 127.0.0.1\n Port {port}\n IdentityFile {folder}/key\n ConnectionAttempts 10\n"
@@ -63,7 +65,9 @@ def _sshd(folder: Path) -> Iterator[str]:
 
 def _medians(ours: Callable[[], float], floor: Callable[[], float], rounds: int) -> tuple[float, float]:
     times = [(ours(), floor()) for _ in range(rounds)]
-    return statistics.median(one for one, _ in times), statistics.median(one for _, one in times)
+    return statistics.median(seconds for seconds, _ in times), statistics.median(
+        seconds for _, seconds in times
+    )
 
 
 def _ssh(folder: Path, timed: Callable[..., float]) -> list[Result]:
@@ -101,7 +105,7 @@ def _sync(folder: Path, timed: Callable[..., float], dms: Path) -> list[Result]:
         return SIZE_MIB / ours(), SIZE_MIB / floor()
 
     first, further = rates(files), [rates(files[turn::100]) for turn in range(ROUNDS)]
-    again = (statistics.median(one) for one in zip(*further, strict=True))
+    again = (statistics.median(samples) for samples in zip(*further, strict=True))
     return [
         Result.at_least(BAR, "sync", *first, "MiB/s"),
         Result.at_least(BAR, "sync with 1 % changed", next(again), next(again), "MiB/s"),
@@ -111,9 +115,9 @@ def _sync(folder: Path, timed: Callable[..., float], dms: Path) -> list[Result]:
 def _peak_mib() -> float:
     """Return the most memory that one process of the site has had."""
     lines = (
-        Path(f"/proc/{one.pid}/status").read_text()
-        for one in psutil.process_iter()
-        if one.name() == "dms-web"
+        Path(f"/proc/{process.pid}/status").read_text()
+        for process in psutil.process_iter()
+        if process.name() == "dms-web"
     )
     return max(int(text.partition("VmHWM:")[2].split()[0]) for text in lines) / 1024
 

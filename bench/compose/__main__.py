@@ -33,7 +33,7 @@ def main() -> int:
         tempfile.TemporaryDirectory(prefix="dms-compose-") as folder,
         trial.completed(arguments.folder, Path(folder)) as copies,
     ):
-        chosen = [one for one in copies if not arguments.only or one.parent.name in arguments.only]
+        chosen = [copy for copy in copies if not arguments.only or copy.parent.name in arguments.only]
         wanted: dict[str, set[int]] = {}
         for file in chosen:
             for image, ports in names.images(file).items():
@@ -47,8 +47,10 @@ def main() -> int:
         for file in chosen:
             outcomes.append(trial.tried(file, keep=arguments.keep))
             print(json.dumps(outcomes[-1].document(), ensure_ascii=False), flush=True)
-    print(f"{sum(one.up for one in outcomes)} of {len(outcomes)} files are up and answer on their ports")
-    return 0 if all(one.up for one in outcomes) else 1
+    print(
+        f"{sum(outcome.up for outcome in outcomes)} of {len(outcomes)} files are up and answer on their ports"
+    )
+    return 0 if all(outcome.up for outcome in outcomes) else 1
 
 
 if __name__ == "__main__":

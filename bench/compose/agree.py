@@ -53,10 +53,10 @@ def _completed(program: str, files: list[Path], filler: Path) -> str | None:
                 return config
             kind, name = "service", "filler"
         except Refused as refusal:
-            if found := _NO_IMAGE.search(str(refusal)):
-                kind, name = "service", found[1]
-            elif found := _UNDEFINED.search(str(refusal)):
-                kind, name = found[1], found[2]
+            if match := _NO_IMAGE.search(str(refusal)):
+                kind, name = "service", match[1]
+            elif match := _UNDEFINED.search(str(refusal)):
+                kind, name = match[1], match[2]
             else:
                 return None
         if name in missing.setdefault(f"{kind}s", {}):

@@ -92,7 +92,9 @@ def compared(files: Sequence[Path], config: str) -> Outcome:
     if ours.text is None:
         return Outcome(Verdict.REFUSED, tuple(map(_said, ours.errors)))
     if theirs.text is None:
-        return Outcome(Verdict.SILENT, tuple(f"the print is refused: {_said(one)}" for one in theirs.errors))
+        return Outcome(
+            Verdict.SILENT, tuple(f"the print is refused: {_said(error)}" for error in theirs.errors)
+        )
     here, there = (_flat(yaml.safe_load(text)) for text in (ours.text, theirs.text))
     different = [key for key in sorted(here.keys() | there.keys()) if here.get(key) != there.get(key)]
     reasons = [f"{key} is {here.get(key)} here, and {there.get(key)} with Compose" for key in different]
@@ -107,7 +109,7 @@ def compared(files: Sequence[Path], config: str) -> Outcome:
     return Outcome(Verdict.ANNOUNCED if announced else Verdict.SILENT, (*reasons, *map(_said, listed)))
 
 
-def _only_in(one: Translation, other: Translation) -> list[Problem]:
+def _only_in(translation: Translation, other: Translation) -> list[Problem]:
     """Return the notes of one translation about members of services and sections that the other does not list."""
 
     def member(note: Problem) -> list[str]:
@@ -116,7 +118,7 @@ def _only_in(one: Translation, other: Translation) -> list[Problem]:
         return [*steps[:2], "depends_on"] if steps[2:3] in (["links"], ["ipc"], ["pid"]) else steps[:3]
 
     known = [member(note) for note in other.not_carried]
-    return [note for note in one.not_carried if member(note) not in known]
+    return [note for note in translation.not_carried if member(note) not in known]
 
 
 def _said(problem: Problem) -> str:

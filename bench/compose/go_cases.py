@@ -28,12 +28,12 @@ class Case:
 def cases(checkout: Path) -> list[Case]:
     """Return each different case once: the files and texts of the tests, and the pairs that they merge."""
     loader = checkout / "loader"
-    found: dict[tuple[str, ...], Case] = {}
+    cases_by_key: dict[tuple[str, ...], Case] = {}
     for source in sorted([*loader.rglob("*_test.go"), *checkout.glob("override/*_test.go")]):
         for case in _of_source(source):
-            found.setdefault(case.texts, case)
+            cases_by_key.setdefault(case.texts, case)
     files = (str(file.relative_to(loader)) for file in sorted(loader.glob("testdata/**/*.yaml")))
-    return [*found.values(), *(Case(file, file=file) for file in files)]
+    return [*cases_by_key.values(), *(Case(file, file=file) for file in files)]
 
 
 def _of_source(source: Path) -> Iterator[Case]:

@@ -40,7 +40,7 @@ def facts(image: str, ports: set[int]) -> dict[str, Any]:
     plain, _, tag = name.partition(":")
     tagged = f"{plain}:{tag or 'latest'}"
     for row in catalog():
-        if any(fnmatch.fnmatch(tagged if ":" in one else plain, one) for one in row["names"]):
+        if any(fnmatch.fnmatch(tagged if ":" in pattern else plain, pattern) for pattern in row["names"]):
             return row | {"name": plain, "expose": sorted({*row.get("expose", ()), *ports})}
     return {"name": plain, "entrypoint": ["/entrypoint.sh"], "expose": sorted(ports) or [80]}
 
@@ -139,7 +139,9 @@ def _programs(known: dict[str, Any]) -> list[str]:
     if cmd[:1] in (["python"], ["bash"]) or not entrypoint:
         first.append(cmd[0] if cmd else "/entrypoint.sh")
     return [
-        one for one in dict.fromkeys(first) if " " not in one and one not in THERE and not one.startswith("-")
+        program
+        for program in dict.fromkeys(first)
+        if " " not in program and program not in THERE and not program.startswith("-")
     ]
 
 

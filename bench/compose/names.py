@@ -25,15 +25,15 @@ def images(file: Path) -> dict[str, set[int]]:
     if done.ensemble is None:
         print(f"{file}: {done.errors[0].message}")
         return {}
-    found: dict[str, set[int]] = {}
+    ports_by_image: dict[str, set[int]] = {}
     users = {}
     for name, allocation in done.ensemble.allocations.items():
         users[name] = str(allocation.workload.document()["image"])
-        found.setdefault(users[name], set())
+        ports_by_image.setdefault(users[name], set())
     for node in done.ensemble.nodes.values():
         for port in node.ports:
-            found[users[port.allocation]].add(port.private)
-    return found
+            ports_by_image[users[port.allocation]].add(port.private)
+    return ports_by_image
 
 
 def published(file: Path) -> dict[str, tuple[str, int, str]]:

@@ -37,7 +37,7 @@ def fail(text: str) -> None:
 def filled(text: str) -> str:
     """Return the text with its variables, or nothing if one without a default is missing."""
     missing = [name for name, default in _VARIABLE.findall(text) if name not in os.environ and not default]
-    return "" if missing else _VARIABLE.sub(lambda one: os.environ.get(one[1], one[2] or ""), text)
+    return "" if missing else _VARIABLE.sub(lambda match: os.environ.get(match[1], match[2] or ""), text)
 
 
 def parsed(text: str) -> tuple[str, str, str, str, int, str]:
@@ -92,10 +92,10 @@ def awaited(address: str, patience_s: float = PATIENCE_S) -> int:
     while True:
         try:
             return reached(address)
-        except Exception as fault:  # noqa: BLE001
+        except Exception as error:  # noqa: BLE001
             if time.monotonic() > limit:
-                fail(f"cannot use {address}: {fault}")
-            print(f"waiting for {address.rpartition('@')[2]}: {fault}", flush=True)
+                fail(f"cannot use {address}: {error}")
+            print(f"waiting for {address.rpartition('@')[2]}: {error}", flush=True)
             time.sleep(1)
 
 
@@ -107,8 +107,8 @@ def written(folder: str) -> int:
         with file.open("a") as out:
             out.write(f"{time.time()}\n")
         return len(file.read_text().splitlines())
-    except OSError as fault:
-        fail(f"cannot write to {folder}: {fault}")
+    except OSError as error:
+        fail(f"cannot write to {folder}: {error}")
         return 0
 
 
@@ -117,8 +117,8 @@ def asked(url: str) -> None:
     try:
         with urllib.request.urlopen(url, timeout=5) as answer:
             print(answer.status)
-    except (OSError, ValueError) as fault:
-        fail(str(fault))
+    except (OSError, ValueError) as error:
+        fail(str(error))
 
 
 def listen(port: int, rows: int) -> None:
@@ -193,8 +193,8 @@ def main() -> None:
     elif me == "mc" and "://" in " ".join(words):
         awaited(next(word for word in words if "://" in word), 5)
     elif me == "node" and words[:1] == ["-e"]:
-        found = re.search(r"https?://[^'\"]+", words[1])
-        asked(found[0]) if found else None
+        match = re.search(r"https?://[^'\"]+", words[1])
+        asked(match[0]) if match else None
     elif me == "psql-url":
         awaited(words[0])
     elif words and any(fnmatch.fnmatch(words[0], one) for one in FACTS.get("once", ())):

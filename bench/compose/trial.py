@@ -58,8 +58,8 @@ def completed(folder: Path, scratch: Path) -> Iterator[list[Path]]:
     copy = scratch / folder.name
     shutil.copytree(folder, copy, dirs_exist_ok=True)
     beside = tomllib.loads((Path(__file__).parent / "beside.toml").read_text())
-    found = files(copy)
-    for file in found:
+    compose_files = files(copy)
+    for file in compose_files:
         text, known = _DIGEST.sub("", file.read_text()), beside.get(file.parent.name, {})
         for old, new in known.get("instead", {}).items():
             text = text.replace(old, new)
@@ -69,7 +69,7 @@ def completed(folder: Path, scratch: Path) -> Iterator[list[Path]]:
             if not place.exists():
                 place.parent.mkdir(parents=True, exist_ok=True)
                 place.write_text(content)
-    yield found
+    yield compose_files
     shutil.rmtree(copy)
 
 
@@ -87,32 +87,35 @@ def dms(*words: str, folder: Path = ROOT) -> subprocess.CompletedProcess[str]:
 
 def tried(file: Path, *words: str, keep: bool = False) -> Outcome:
     """Deploy one file, ask its ports, and shut it down."""
-    found, started = Outcome(file.parent.name), time.monotonic()
+    outcome, started = Outcome(file.parent.name), time.monotonic()
     done = dms(
         "deploy", "-f", str(file), "--wait", "--timeout", str(WAIT_S), "--json", *words, folder=file.parent
     )
-    found.seconds = time.monotonic() - started
-    found.differs = [line.partition(": ")[2] for line in done.stderr.splitlines() if ": differs: " in line]
+    outcome.seconds = time.monotonic() - started
+    outcome.differs = [line.partition(": ")[2] for line in done.stderr.splitlines() if ": differs: " in line]
     try:
         answer = json.loads(done.stdout)
     except ValueError:
         answer = {}
-    found.status = answer.get("status") or "refused"
-    found.reason = answer.get("reason") or answer.get("detail") or done.stderr[-600:] * bool(done.returncode)
+    outcome.status = answer.get("status") or "refused"
+    outcome.reason = (
+        answer.get("reason") or answer.get("detail") or done.stderr[-600:] * bool(done.returncode)
+    )
     if answer.get("reasons"):
-        found.reason += " " + json.dumps(answer["reasons"])[:1500]
+        outcome.reason += " " + json.dumps(answer["reasons"])[:1500]
     if "id" in answer:
         shown = json.loads(dms("show", answer["id"], "--json").stdout)
         if done.returncode:
             states = [
-                f"{one['name']}: {one['status']} {one.get('reason', '')}" for one in shown["allocations"]
+                f"{allocation['name']}: {allocation['status']} {allocation.get('reason', '')}"
+                for allocation in shown["allocations"]
             ]
-            found.status, found.reason = f"{found.status}, not up", "; ".join([found.reason, *states])
-        found.ports = {text: answers(*place) for text, place in published(file).items()}
+            outcome.status, outcome.reason = f"{outcome.status}, not up", "; ".join([outcome.reason, *states])
+        outcome.ports = {text: answers(*place) for text, place in published(file).items()}
         if not keep:
             dms("shutdown", answer["id"], "--wait")
             dms("delete", answer["id"])  # its containers would stay, and count as disk
-    return found
+    return outcome
 
 
 def answers(address: str, port: int, protocol: str) -> bool:

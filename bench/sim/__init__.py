@@ -33,23 +33,23 @@ def run() -> list[Result]:
     """Run it with the numbers as they are, and with half of the deaths being cut links."""
     seed = int(os.environ.get("DMS_BENCH_SEED", "1"))
     plan = Plan()
-    found = {
+    outcomes = {
         "sim": Hours(plan, seed).run(),
         "sim-cuts": Hours(replace(plan, cuts=0.5), seed).run(),
     }
     results = []
-    for name, outcome in found.items():
+    for name, outcome in outcomes.items():
         print(f"{name}: {outcome}", file=sys.stderr)
         results += _results(name, outcome)
     return results
 
 
-def _results(name: str, found: Outcome) -> list[Result]:
+def _results(name: str, outcome: Outcome) -> list[Result]:
     """Return what is held against the bars. The floor of the uptime: no service is ever placed anew."""
-    up = found.up * 100
+    up = outcome.up * 100
     never_replaced = 100 * (1 - Plan().away_s / (Plan().away_s + 60 / Plan().dying))
     return [
         Result(f"{name}-up", up, never_replaced, "% of the time", UP_BAR, up >= UP_BAR),
-        Result(f"{name}-twice", found.twice_s, 0.0, "s", 0.0, found.twice_s == 0),
-        Result(f"{name}-leaked", found.leaked, 0.0, "instances", 0.0, found.leaked == 0),
+        Result(f"{name}-twice", outcome.twice_s, 0.0, "s", 0.0, outcome.twice_s == 0),
+        Result(f"{name}-leaked", outcome.leaked, 0.0, "instances", 0.0, outcome.leaked == 0),
     ]

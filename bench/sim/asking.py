@@ -27,11 +27,11 @@ class Mesh:
 
     def __init__(self, count: int, chance: random.Random, degree: int = DEGREE) -> None:
         self.neighbours: list[list[int]] = [[] for _ in range(count)]
-        for one in range(count):
+        for member in range(count):
             for other in chance.sample(range(count), min(count, degree // 2 + 1))[: degree // 2]:
-                if other != one and other not in self.neighbours[one]:
-                    self.neighbours[one].append(other)
-                    self.neighbours[other].append(one)
+                if other != member and other not in self.neighbours[member]:
+                    self.neighbours[member].append(other)
+                    self.neighbours[other].append(member)
 
     def arrivals(
         self, source: int, chance: random.Random, delays: Delays = WORLD, loss: float = 0.0
@@ -41,10 +41,10 @@ class Mesh:
         times[source] = 0.0
         heap = [(0.0, source)]
         while heap:
-            at, one = heapq.heappop(heap)
-            if at > times[one]:
+            at, member = heapq.heappop(heap)
+            if at > times[member]:
                 continue
-            for other in self.neighbours[one]:
+            for other in self.neighbours[member]:
                 if times[other] <= at or (loss and chance.random() < loss):
                     continue
                 when = at + delays.draw(chance)

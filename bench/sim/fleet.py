@@ -75,14 +75,20 @@ def _run(node_id: UUID) -> None:
     """Make the two passes of a runner in which its due tasks start and end."""
     now = timezone.now()
     due = [
-        one
-        for one in list_node_assignments(node_id, (), now)
-        if one.wish is DesiredAction.START and one.due_at
+        assignment
+        for assignment in list_node_assignments(node_id, (), now)
+        if assignment.wish is DesiredAction.START and assignment.due_at
     ]
     store_instance_reports(
-        [StartedReport(key=one.key, deployment_id=one.deployment_id, attempt=1, at=now) for one in due]
+        [
+            StartedReport(key=assignment.key, deployment_id=assignment.deployment_id, attempt=1, at=now)
+            for assignment in due
+        ]
     )
     store_instance_reports(
-        [EndedReport(key=one.key, deployment_id=one.deployment_id, attempt=1, ending=DONE) for one in due]
+        [
+            EndedReport(key=assignment.key, deployment_id=assignment.deployment_id, attempt=1, ending=DONE)
+            for assignment in due
+        ]
     )
-    enqueue_now(ADVANCE_TASK, *(one.deployment_id for one in due), queue="orchestrator")
+    enqueue_now(ADVANCE_TASK, *(assignment.deployment_id for assignment in due), queue="orchestrator")

@@ -98,22 +98,27 @@ class Hours:
         if self.loop.now >= end:
             return
         self.loop.after(self.chance.expovariate(self.plan.nodes * self.plan.dying / 60.0), self._death, end)
-        one = self.chance.choice(self.machines)
-        if not one.site.reachable:
+        machine = self.chance.choice(self.machines)
+        if not machine.site.reachable:
             return
         self.deaths += 1
         if self.chance.random() < self.plan.cuts:
-            faults.cut(self.market, one, off=True)
+            faults.cut(self.market, machine, off=True)
         else:
-            faults.power(self.market, one, on=False)
-        self.loop.after(self.plan.away_s, self._return, one)
+            faults.power(self.market, machine, on=False)
+        self.loop.after(self.plan.away_s, self._return, machine)
 
-    def _return(self, one: Node) -> None:
-        faults.cut(self.market, one, off=False)
-        faults.power(self.market, one, on=True)
+    def _return(self, machine: Node) -> None:
+        faults.cut(self.market, machine, off=False)
+        faults.power(self.market, machine, on=True)
 
     def _leaked(self) -> int:
         """Count what one side holds and the other does not know of."""
         sites = self.market.sites.values()
-        live = [one for site in sites for each in site.deployments.values() for one in each.rows.live]
-        return len({one.key for one in live if one.site} ^ {one.key for one in live if not one.site})
+        live = [
+            instance for site in sites for each in site.deployments.values() for instance in each.rows.live
+        ]
+        return len(
+            {instance.key for instance in live if instance.site}
+            ^ {instance.key for instance in live if not instance.site}
+        )

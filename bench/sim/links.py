@@ -31,10 +31,10 @@ class Links:
         self.chance, self.delays, self.loss = chance, delays, loss
         self.sides: dict[str, int] = {}
 
-    def takes_s(self, one: str, other: str) -> float | None:
+    def takes_s(self, source: str, other: str) -> float | None:
         """Return how long a message takes, None when it is lost."""
         if self.loss and self.chance.random() < self.loss:
             return None
-        if self.sides and self.sides.get(one, 0) != self.sides.get(other, 0):
+        if self.sides and self.sides.get(source, 0) != self.sides.get(other, 0):
             return None
         return self.delays.draw(self.chance)

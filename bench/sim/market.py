@@ -67,9 +67,13 @@ class Market(World):
         key = deployment.rows.id
 
         def able(number: int) -> bool:
-            one = self._listed[number]
-            asked = one.node.site is not deployment.site and one.node.site.name not in without
-            return asked and one.node.site.reachable and any(self._bids_for(one, key, name) for name in names)
+            provider = self._listed[number]
+            asked = provider.node.site is not deployment.site and provider.node.site.name not in without
+            return (
+                asked
+                and provider.node.site.reachable
+                and any(self._bids_for(provider, key, name) for name in names)
+            )
 
         asked = ask(
             f"{key}/{deployment.rows.round}",
@@ -83,10 +87,13 @@ class Market(World):
         self.rounds, self.answers = self.rounds + 1, self.answers + asked.answers
         bidders = [self._listed[number] for number in asked.bidders]
         offers = [
-            self._offer(one, key, name) for one in bidders for name in names if self._bids_for(one, key, name)
+            self._offer(provider, key, name)
+            for provider in bidders
+            for name in names
+            if self._bids_for(provider, key, name)
         ]
-        kept = [CostedOffer(one.node, one.site) for one in deployment.rows.active]
-        nodes = [*names, *(one.node for one in deployment.rows.active)]
+        kept = [CostedOffer(instance.node, instance.site) for instance in deployment.rows.active]
+        nodes = [*names, *(instance.node for instance in deployment.rows.active)]
         placement = solve_placement(
             PlacementProblem([NodeDemand(name) for name in nodes], offers + kept, spread=True)
         )
@@ -95,8 +102,8 @@ class Market(World):
 
     def keeps_bid(self, deployment: str, node: Node, names: Sequence[str]) -> bool:
         """Say whether the machine still has the room."""
-        one = self.providers[node.site.name]
-        return not one.liar and self._fits(one, deployment, names)
+        provider = self.providers[node.site.name]
+        return not provider.liar and self._fits(provider, deployment, names)
 
     def started(self, deployment: Deployment, instance: Instance) -> None:
         """Count the service as running there."""
@@ -106,21 +113,24 @@ class Market(World):
         """Count the service as no longer running there."""
         self.services[deployment.rows.id, instance.name].stopped(instance.key, self.loop.now)
 
-    def _bids_for(self, one: Provider, deployment: str, name: str) -> bool:
-        return one.liar or self._fits(one, deployment, [name])
+    def _bids_for(self, provider: Provider, deployment: str, name: str) -> bool:
+        return provider.liar or self._fits(provider, deployment, [name])
 
-    def _fits(self, one: Provider, deployment: str, names: Sequence[str]) -> bool:
+    def _fits(self, provider: Provider, deployment: str, names: Sequence[str]) -> bool:
         return not list_capacity_gaps(
-            self._ledger(one), [LedgerItem(name, self.services[deployment, name].needs) for name in names]
+            self._ledger(provider),
+            [LedgerItem(name, self.services[deployment, name].needs) for name in names],
         )
 
-    def _ledger(self, one: Provider) -> LedgerView:
-        jobs = one.node.site.deployments
+    def _ledger(self, provider: Provider) -> LedgerView:
+        jobs = provider.node.site.deployments
         here = ((key, row.name) for key, job in jobs.items() for row in job.rows.live if not row.site)
-        return build_ledger_view(one.onboarded, [], [self.services[service].needs for service in here])
+        return build_ledger_view(provider.onboarded, [], [self.services[service].needs for service in here])
 
-    def _offer(self, one: Provider, deployment: str, name: str) -> CostedOffer:
-        free = max(1, self._ledger(one).free.cpu_centicores)
+    def _offer(self, provider: Provider, deployment: str, name: str) -> CostedOffer:
+        free = max(1, self._ledger(provider).free.cpu_centicores)
         load = min(1.0, self.services[deployment, name].needs.cpu_centicores / free)
-        traits = NodeTraits(Decimal(f"{one.price:.4f}"), 50.0, 0.5, 1.0, None, load)
-        return CostedOffer(name, one.node.site.name, sum(compute_cost_terms(traits, Decimal(1)).values()))
+        traits = NodeTraits(Decimal(f"{provider.price:.4f}"), 50.0, 0.5, 1.0, None, load)
+        return CostedOffer(
+            name, provider.node.site.name, sum(compute_cost_terms(traits, Decimal(1)).values())
+        )

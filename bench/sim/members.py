@@ -69,10 +69,10 @@ class Members:
         alive = [other for other in self.chance.sample(self.common.order, 8) if other not in self.dead]
         self.post(name, node.join(next(iter(alive), self.common.order[0]), self.loop.now))
 
-    def connected(self, one: str, other: str) -> bool:
+    def connected(self, member: str, other: str) -> bool:
         """Say whether one of the two keeps in touch with the other; what that takes is not modelled."""
-        here, there = self.nodes.get(one), self.nodes.get(other)
-        return here is not None and there is not None and (other in here.view or one in there.view)
+        here, there = self.nodes.get(member), self.nodes.get(other)
+        return here is not None and there is not None and (other in here.view or member in there.view)
 
     def _goes(self, sender: str, to: str, message: MemberMessage) -> bool:
         """Say whether a message has a way: who joins, and who is tried though it is gone, is dialled for it."""

@@ -68,11 +68,11 @@ class SharedRoster(Roster):
 
     def compute_digests_including(self, claim: MemberClaim) -> tuple[int, ...]:
         """Return the digests with this node as it is now, in place of how it began."""
-        found = list(self._digests)
+        digests = list(self._digests)
         began = self._common.members.get(self._me)
         part = compute_partition_index(self._me, PARTS)
         if began is not None:
-            found[part] ^= hash_claim(began.claim)
+            digests[part] ^= hash_claim(began.claim)
         if claim.state in PRESENT_STATES:
-            found[part] ^= hash_claim(claim)
-        return tuple(found)
+            digests[part] ^= hash_claim(claim)
+        return tuple(digests)

@@ -34,7 +34,7 @@ def sybils(honest: int, old: int, made: int, seed: int, *, requests: int = 40) -
     for number in range(requests):
         request = f"request {seed} {number}"
         times = mesh.arrivals(chance.randrange(honest), chance)
-        found = ask(
+        outcome = ask(
             request,
             lambda request: [compute_lot(request, name) for name in names],
             lambda _: True,
@@ -43,12 +43,12 @@ def sybils(honest: int, old: int, made: int, seed: int, *, requests: int = 40) -
             wanted=WANTED,
             known=len(names),
         )
-        bids += len(found.bidders)
-        taken += sum(bidder >= honest for bidder in found.bidders)
+        bids += len(outcome.bidders)
+        taken += sum(bidder >= honest for bidder in outcome.bidders)
         wave = start_tally(WANTED, len(names)).wave
         fresh = [
             name
-            for name in (f"{request} {one}" for one in range(made))
+            for name in (f"{request} {number}" for number in range(made))
             if wave.includes_provider(request, name)
         ]
         drawn += len(fresh)

@@ -60,11 +60,11 @@ class Conversation:
         self._alarm.set(self._next_at)
 
     def _instances(self) -> list[Instance]:
-        return [one for one in self.deployment.rows.instances if one.site == self.site.name]
+        return [instance for instance in self.deployment.rows.instances if instance.site == self.site.name]
 
     def _lease(self) -> PartLease:
-        live = (one for one in self._instances() if one.live and one.leased)
-        leased = [LeasedInstance(one.redeploy, one.desired in STARTED) for one in live]
+        live = (instance for instance in self._instances() if instance.live and instance.leased)
+        leased = [LeasedInstance(instance.redeploy, instance.desired in STARTED) for instance in live]
         return PartLease(leased, self.site.whole, self.part.heard_at, NUMBERS.job_lease_s)
 
     def _tell(self) -> None:
@@ -84,14 +84,18 @@ class Conversation:
             return
         else:
             wishes, lease_s = None, lease.compute_poll_lease_s(now)
-        nodes = {one.node for one in wishes or ()}
+        nodes = {wish.node for wish in wishes or ()}
         asked = Request(
             deployment=self.deployment.rows.id,
             epoch=self.epoch,
             generation=part.generation,
             wishes=wishes,
-            version={name: one for name, one in self.deployment.rows.version.items() if one.node in nodes},
-            predecessors=tuple(one.rows.id for one in self.deployment.predecessors),
+            version={
+                name: allocation
+                for name, allocation in self.deployment.rows.version.items()
+                if allocation.node in nodes
+            },
+            predecessors=tuple(predecessor.rows.id for predecessor in self.deployment.predecessors),
             lease_s=lease_s,
         )
         self.asking = True
@@ -104,18 +108,18 @@ class Conversation:
 
     def _wishes(self) -> tuple[Instance, ...]:
         wishes = []
-        for one in (one for one in self._instances() if not one.retired):
-            desired = choose_desired_to_send(one.desired, one.status)
+        for instance in (instance for instance in self._instances() if not instance.retired):
+            desired = choose_desired_to_send(instance.desired, instance.status)
             if self.site.whole and desired is Desired.STANDBY:
                 desired = Desired.HOLD
-            if not self.site.whole or one.round == self.epoch:
-                wishes.append(replace(one, desired=desired))
+            if not self.site.whole or instance.round == self.epoch:
+                wishes.append(replace(instance, desired=desired))
         return tuple(wishes)
 
     def _answered(self, asked: Request, state: PartState, answer: Report | str | None) -> None:
         self.asking, self._next_at = False, 0.0
         same = self.part.generation == asked.generation
-        held = {one.key for one in asked.wishes or () if one.desired is Desired.HOLD}
+        held = {wish.key for wish in asked.wishes or () if wish.desired is Desired.HOLD}
         if isinstance(answer, Report):
             if self.site.whole and asked.wishes is not None:
                 reached = derive_confirmed_part_state(state) if self.part.state is state else self.part.state
@@ -142,10 +146,14 @@ class Conversation:
             self._later(same * min(NUMBERS.part_backoff_s * 2 ** min(tries, 20), NUMBERS.part_backoff_max_s))
         self._alarm.set(self._next_at)
 
-    def _not_kept(self, held: set[str], why: str) -> None:
-        holding = (one for one in self._instances() if one.key in held and one.desired is Desired.HOLD)
+    def _not_kept(self, held: set[str], reason: str) -> None:
+        holding = (
+            instance
+            for instance in self._instances()
+            if instance.key in held and instance.desired is Desired.HOLD
+        )
         self.deployment.write_off(holding, Cause.REFUSED)
-        self.store(refusal=why, state=PartState.REFUSED if why == EXPIRED else self.part.state)
+        self.store(refusal=reason, state=PartState.REFUSED if reason == EXPIRED else self.part.state)
         self.refused_at = self._world.loop.now
         self._later(1)
         self.deployment.wake()
@@ -153,15 +161,19 @@ class Conversation:
     def _ended(self) -> None:
         self.store(state=PartState.ENDED, observed_generation=self.part.generation, lost_at=None, tries=0)
         self.deployment.write_off(self._instances(), Cause.STOPPED)
-        for one in (one for one in self._instances() if one.cause == Cause.UNCONFIRMED):
-            self.deployment.change(one.key, cause="stopped")
+        for instance in (instance for instance in self._instances() if instance.cause == Cause.UNCONFIRMED):
+            self.deployment.change(instance.key, cause="stopped")
         self.deployment.wake()
 
     def _gone(self, instances: list[Instance]) -> None:
-        for one in (one for one in instances if one.status is AllocationStatus.PENDING):
-            self.deployment.change(one.key, leased=True)
-        self.deployment.write_off((one for one in instances if one.desired in UNWANTED), Cause.STOPPED)
-        self.deployment.write_off((one for one in instances if one.desired in WANTED), Cause.STOPPED_THERE)
+        for instance in (instance for instance in instances if instance.status is AllocationStatus.PENDING):
+            self.deployment.change(instance.key, leased=True)
+        self.deployment.write_off(
+            (instance for instance in instances if instance.desired in UNWANTED), Cause.STOPPED
+        )
+        self.deployment.write_off(
+            (instance for instance in instances if instance.desired in WANTED), Cause.STOPPED_THERE
+        )
 
     def _hear(self, report: Report) -> Heard:
         if report.epoch != self.epoch:
@@ -190,18 +202,20 @@ class Conversation:
         self._later(0 if waits else seconds(self._lease().compute_next_poll_at(now)) - self._world.loop.now)
 
     def _take_instances(self, report: Report) -> None:
-        there = {one.key: one for one in report.instances}
+        there = {instance.key: instance for instance in report.instances}
         absent = []
-        for row in (one for one in self._instances() if one.live or one.cause == Cause.UNCONFIRMED):
+        for row in (
+            instance for instance in self._instances() if instance.live or instance.cause == Cause.UNCONFIRMED
+        ):
             if row.key in there:
                 self._take_instance(row, there[row.key], report)
             elif report.generation is not None and row.generation <= report.generation:
                 absent.append(row)
         self._gone(absent)
 
-    def _take_instance(self, row: Instance, one: Instance, report: Report) -> None:
+    def _take_instance(self, row: Instance, instance: Instance, report: Report) -> None:
         columns = ("status", "cause", "attempt", "begun", "prepared", "health", "up_at", "early_ends")
-        if all(getattr(row, name) == getattr(one, name) for name in columns):
+        if all(getattr(row, name) == getattr(instance, name) for name in columns):
             return
         known = StoredInstance(
             desired=row.desired,
@@ -214,22 +228,22 @@ class Conversation:
             can_pause=row.can_pause and not row.leased,
         )
         reported = RemoteInstanceReport(
-            name=one.name,
-            node=one.node,
-            round=None if self.site.whole else one.round,
+            name=instance.name,
+            node=instance.node,
+            round=None if self.site.whole else instance.round,
             observed=ObservedState(
-                status=one.status,
-                reason=one.cause,
-                attempt=one.attempt,
-                execution_id="begun" * one.begun,
-                prepared_at=BEGIN if one.prepared else None,
-                health=one.health,
-                up_at=one.up_at,
-                early_ends=one.early_ends,
+                status=instance.status,
+                reason=instance.cause,
+                attempt=instance.attempt,
+                execution_id="begun" * instance.begun,
+                prepared_at=BEGIN if instance.prepared else None,
+                health=instance.health,
+                up_at=instance.up_at,
+                early_ends=instance.early_ends,
             ),
-            given_back="given back" if (one.retired or one.paused) and not self.site.whole else "",
-            paused=one.paused,
-            interruption=one.interruption,
+            given_back="given back" if (instance.retired or instance.paused) and not self.site.whole else "",
+            paused=instance.paused,
+            interruption=instance.interruption,
         )
         if (new := interpret_instance_report(known, reported, report.job, self._world.now)) is not None:
             self.deployment.change(
@@ -243,7 +257,7 @@ class Conversation:
                 health=new.health,
                 up_at=new.up_at,
                 early_ends=new.early_ends,
-                interruption=row.interruption or one.interruption,
+                interruption=row.interruption or instance.interruption,
                 desired_attempt=0 if new.ended else row.desired_attempt,
             )
             self.deployment.wake()

@@ -38,7 +38,7 @@ class Deployment:
 
     def instance(self, key: str) -> Instance:
         """Return the row of an instance."""
-        return next(one for one in self.rows.instances if one.key == key)
+        return next(instance for instance in self.rows.instances if instance.key == key)
 
     def store(self, **values: Any) -> None:
         """Write columns of the deployment."""
@@ -47,18 +47,23 @@ class Deployment:
     def change(self, key: str, **values: Any) -> None:
         """Write columns of an instance."""
         self.store(
-            instances=tuple(replace(one, **values) if one.key == key else one for one in self.rows.instances)
+            instances=tuple(
+                replace(instance, **values) if instance.key == key else instance
+                for instance in self.rows.instances
+            )
         )
 
     def add(self, instances: Iterable[Instance]) -> None:
         """Store new instances, which hold room."""
-        known = {one.name for one in self.rows.instances}
+        known = {instance.name for instance in self.rows.instances}
         new = (
-            replace(one, desired=Desired.HOLD, current=one.name not in known and not one.spare)
-            for one in instances
+            replace(instance, desired=Desired.HOLD, current=instance.name not in known and not instance.spare)
+            for instance in instances
         )
         self.store(
-            instances=tuple(sorted((*self.rows.instances, *new), key=lambda one: (one.level, one.key)))
+            instances=tuple(
+                sorted((*self.rows.instances, *new), key=lambda instance: (instance.level, instance.key))
+            )
         )
 
     def do(self, action: Action) -> None:
@@ -68,7 +73,7 @@ class Deployment:
 
     def write_off(self, instances: Iterable[Instance], cause: Cause) -> None:
         """Count those that are live as ended."""
-        if live := tuple(one for one in instances if one.live):
+        if live := tuple(instance for instance in instances if instance.live):
             self.do(WriteOff(cause, live, cause))
 
     def stop(self) -> None:
@@ -96,12 +101,20 @@ class Deployment:
         return replace(
             rows,
             instances=tuple(
-                one if one.site else replace(one, machine=nodes[one.machine.id].seen_by(self.site))
-                for one in rows.instances
-                if one.current or one.live or not one.retired
+                instance
+                if instance.site
+                else replace(instance, machine=nodes[instance.machine.id].seen_by(self.site))
+                for instance in rows.instances
+                if instance.current or instance.live or not instance.retired
             ),
-            predecessors=tuple(one.as_predecessor() for one in self.predecessors if not one.rows.ended),
-            setbacks=len({one.round for one in rows.instances if one.cause in ENDED_BY_PROVIDER}),
+            predecessors=tuple(
+                predecessor.as_predecessor()
+                for predecessor in self.predecessors
+                if not predecessor.rows.ended
+            ),
+            setbacks=len(
+                {instance.round for instance in rows.instances if instance.cause in ENDED_BY_PROVIDER}
+            ),
             bidding=bidding,
             job=rows.job
             and replace(rows.job, downtime_s=self.site.measure_downtime_s(rows.job.confirmed_at)),
@@ -123,8 +136,8 @@ class Deployment:
             self.world.stepped(self, plan)
             if not plan.facts.predecessors:
                 self.predecessors = []
-            shown = {one.key for one in plan.facts.instances}
-            replaced = tuple(one for one in self.rows.instances if one.key not in shown)
+            shown = {instance.key for instance in plan.facts.instances}
+            replaced = tuple(instance for instance in self.rows.instances if instance.key not in shown)
             self.rows = replace(plan.expected, instances=replaced + plan.expected.instances, bidding=None)
             bidding = self.apply(plan) or (bidding if bidding == RoundPending() else None)
         self.worker.wake()
@@ -148,8 +161,10 @@ class Deployment:
         if self.rows.ended:
             return math.inf
         calm = self.rows.status is Status.RUNNING and not any(node.lost_at for node in self.site.nodes)
-        calm = calm and not any(one.notice for one in self.rows.instances)
-        calm = calm and not (count_missing_standbys(self.rows) or any(one.live for one in self.rows.spares))
+        calm = calm and not any(instance.notice for instance in self.rows.instances)
+        calm = calm and not (
+            count_missing_standbys(self.rows) or any(instance.live for instance in self.rows.spares)
+        )
         return self.calm_until() if calm else 0.0
 
     def _sweep(self) -> None:

@@ -75,7 +75,11 @@ def _back(node: Node) -> None:
     """Remove what was written off meanwhile, and confirm its end."""
     node.silent_since = node.lost_at = None
     for deployment in node.site.deployments.values():
-        for one in (one for one in deployment.rows.instances if one.machine.id == node.id and not one.live):
-            deployment.worker.kill(one.key)
-            if one.cause == Cause.UNCONFIRMED:
-                deployment.change(one.key, cause="stopped")
+        for instance in (
+            instance
+            for instance in deployment.rows.instances
+            if instance.machine.id == node.id and not instance.live
+        ):
+            deployment.worker.kill(instance.key)
+            if instance.cause == Cause.UNCONFIRMED:
+                deployment.change(instance.key, cause="stopped")

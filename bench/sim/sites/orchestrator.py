@@ -60,23 +60,23 @@ class Orchestrated(Deployment):
         super().__init__(world, site, rows)
         self.predecessors = list(replaces)
         self.conversations: dict[str, Conversation] = {}
-        mounting = (one.node for one in version.values() if one.spec.volumes)
+        mounting = (allocation.node for allocation in version.values() if allocation.spec.volumes)
         self.volume = Volume(self, next(mounting, ""))
         self.target: Node | None = None  # of the move that somebody has asked for
         self._closes_at: float | None = None  # of the round that is not decided
         self._winners: Mapping[str, Node] = {}
         self.wake()
 
-    def stop_allocation(self, one: Instance) -> None:
+    def stop_allocation(self, instance: Instance) -> None:
         """Wish what `./dms stop` of an allocation does."""
-        self.do(Stop("somebody asks for it", (one,)))
+        self.do(Stop("somebody asks for it", (instance,)))
         self.advance(RoundPending())
 
-    def start_allocation(self, one: Instance) -> None:
+    def start_allocation(self, instance: Instance) -> None:
         """Wish the next attempt of an allocation, which runs or has ended."""
-        self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
-        if one.live and one.site:
-            self.do(SwitchOver("somebody asks for it", (one,)))  # this tells its site
+        self.change(instance.key, desired=Desired.RUN, desired_attempt=instance.attempt + 1)
+        if instance.live and instance.site:
+            self.do(SwitchOver("somebody asks for it", (instance,)))  # this tells its site
         self.advance(RoundPending())
 
     def change_to(self, version: Mapping[str, DesiredAllocation], *, canary: int = 0) -> None:
@@ -87,9 +87,13 @@ class Orchestrated(Deployment):
             previous, since = rows.version if rows.update.back else rows.update.other, rows.update.round
         self._closes_at = None
         self.store(version=version)
-        if not rows.ended and any(one.desired is Desired.RUN for one in rows.current.values()):
+        if not rows.ended and any(instance.desired is Desired.RUN for instance in rows.current.values()):
             self.store(running_at=rows.running_at or self.world.now)
-        if any(one.begun for one in rows.instances) if rows.ended else self.rows.running_at is not None:
+        if (
+            any(instance.begun for instance in rows.instances)
+            if rows.ended
+            else self.rows.running_at is not None
+        ):
             patience_s, now = DEADLINE.total_seconds(), self.world.now
             times: dict[str, Any] = {"patience_s": patience_s, "changed_at": now}
             self.store(
@@ -111,12 +115,20 @@ class Orchestrated(Deployment):
         """Move all that runs elsewhere to a node, or everything to any other."""
         rows, now = self.rows, self.world.now
         running = (
-            one for one in rows.current.values() if one.paused or (one.live and one.desired is Desired.RUN)
+            instance
+            for instance in rows.current.values()
+            if instance.paused or (instance.live and instance.desired is Desired.RUN)
         )
-        origins = {one.node: one.machine for one in running if target is None or one.machine.id != target.id}
+        origins = {
+            instance.node: instance.machine
+            for instance in running
+            if target is None or instance.machine.id != target.id
+        }
         home, origin = self.volume.home, origins.get(self.volume.node)
         starting = (
-            one.node for one in rows.current.values() if one.active and one.status is AllocationStatus.PENDING
+            instance.node
+            for instance in rows.current.values()
+            if instance.active and instance.status is AllocationStatus.PENDING
         )
         if home and origin and home.id != origin.id and self.volume.node in starting:
             return  # as `deployments.operations.move.services.plan_move`, which refuses this
@@ -144,25 +156,26 @@ class Orchestrated(Deployment):
     def start(self, chosen: Sequence[Instance] = (), *, changed: bool = False) -> None:
         """Start an ended deployment again, or only the `chosen` allocations. `changed`: it has a new version."""
         now, current = self.world.now, list(self.rows.current.values())
-        unfinished = [one for one in current if one.status is not AllocationStatus.COMPLETED]
-        before = [one for one in self.predecessors if not one.rows.ended]
+        unfinished = [instance for instance in current if instance.status is not AllocationStatus.COMPLETED]
+        before = [predecessor for predecessor in self.predecessors if not predecessor.rows.ended]
         starting = chosen if chosen and not before else unfinished if changed else unfinished or current
-        launch = all(one in starting for one in unfinished)
+        launch = all(instance in starting for instance in unfinished)
         self._closes_at, self.predecessors = None, before
         self.reopen(round=self.rows.round + 1, deadline_at=now + DEADLINE, running_at=None if launch else now)
         for instance in current:
             self.change(instance.key, interruption=None)
-        for one in (one for one in starting if not one.retired):
-            self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
+        for restarting in (instance for instance in starting if not instance.retired):
+            self.change(restarting.key, desired=Desired.RUN, desired_attempt=restarting.attempt + 1)
         self.advance(RoundPending())
 
     def observe(self, bidding: BiddingState = None) -> DeploymentFacts:
         """Return the facts, with the open round, the notices that have reached this site, and the copies of a move."""
         facts = super().observe(bidding or (None if self._closes_at is None else RoundOpen()))
         told = {node.id for node in self.world.nodes.values() if node.notice and node.site.reachable}
-        if told or any(one.notice for one in facts.instances):
+        if told or any(instance.notice for instance in facts.instances):
             noticed = (
-                replace(one, notice="it has to leave" * (one.machine.id in told)) for one in facts.instances
+                replace(instance, notice="it has to leave" * (instance.machine.id in told))
+                for instance in facts.instances
             )
             facts = replace(facts, instances=tuple(noticed))
         return replace(facts, update=self.volume.observed(facts.update)) if facts.update else facts
@@ -180,7 +193,7 @@ class Orchestrated(Deployment):
         for action in plan.actions:
             self._follow_move(plan, action)
             if isinstance(action, StopPredecessors):
-                for old in (one for one in self.predecessors if not one.rows.ended):
+                for old in (predecessor for predecessor in self.predecessors if not predecessor.rows.ended):
                     old.stop()
                     old.do(Retire("it is replaced", old.rows.instances))
             elif isinstance(action, RollBack | StartMove):
@@ -220,7 +233,7 @@ class Orchestrated(Deployment):
 
     def calm_until(self) -> float:
         """Return when the first site with instances may count as lost."""
-        heard = (self.rows.parts[one.site].heard_at for one in self.rows.live if one.site)
+        heard = (self.rows.parts[instance.site].heard_at for instance in self.rows.live if instance.site)
         return min((seconds(at + LOST_TIMEOUT) for at in heard), default=math.inf)
 
     def _ask(self, action: RequestBids, sought: str) -> BiddingState:
@@ -253,9 +266,13 @@ class Orchestrated(Deployment):
         }
 
     def _unfit_for_standby(self, node: str) -> set[str]:
-        taken = (one for one in self.rows.instances if one.node == node and (one.live or not one.retired))
-        return {one.machine.name for one in taken} | {
-            name for name, one in self.world.sites.items() if one.whole
+        taken = (
+            instance
+            for instance in self.rows.instances
+            if instance.node == node and (instance.live or not instance.retired)
+        )
+        return {instance.machine.name for instance in taken} | {
+            name for name, site in self.world.sites.items() if site.whole
         }
 
     def _commit(self, action: Commit) -> BiddingState:
@@ -264,17 +281,19 @@ class Orchestrated(Deployment):
                 self.change(instance.key, desired=Desired.RUN, desired_attempt=instance.attempt + 1)
             return None
         new = [self._instance(name, action) for name in action.names]
-        if not keeps_bids(self.world, self.rows.id, [one for one in new if not one.site]):
+        if not keeps_bids(self.world, self.rows.id, [instance for instance in new if not instance.site]):
             return facts.CommitRefused("its node has no room", ())
-        generations = {name: self._open(name) for name in dict.fromkeys(one.site for one in new) if name}
-        self.add(replace(one, generation=generations.get(one.site, 0)) for one in new)
+        generations = {
+            name: self._open(name) for name in dict.fromkeys(instance.site for instance in new) if name
+        }
+        self.add(replace(instance, generation=generations.get(instance.site, 0)) for instance in new)
         return None
 
     def _instance(self, name: str, action: Commit) -> Instance:
         rows = self.rows
         wanted, key = rows.version[name], f"{rows.id}.{name}~{rows.round}"
         machine = action.machines[wanted.node]
-        one = Instance(
+        instance = Instance(
             key=key,
             name=name,
             node=wanted.node,
@@ -289,10 +308,12 @@ class Orchestrated(Deployment):
             spare=bool(action.standby),
             desired=Desired.HOLD,
             leased=bool(machine.site),
-            attempt=max((one.attempt for one in rows.instances if one.name == name), default=0),
+            attempt=max(
+                (instance.attempt for instance in rows.instances if instance.name == name), default=0
+            ),
         )
-        in_way = self.world.in_way(self, one)
-        return replace(one, in_way=in_way, gap="there is no room for both") if in_way else one
+        in_way = self.world.in_way(self, instance)
+        return replace(instance, in_way=in_way, gap="there is no room for both") if in_way else instance
 
     def _open(self, name: str) -> int:
         """Ask a site to commit; return the generation of its part."""

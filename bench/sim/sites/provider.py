@@ -102,30 +102,30 @@ class Job(Deployment):
         if asked.wishes is None:
             if asked.lease_s is not None:
                 self._agree(confirmed_at=self.world.now, lease_s=asked.lease_s)
-            elif not (self.terms.lease_s and any(one.leased for one in self.rows.live)):
+            elif not (self.terms.lease_s and any(instance.leased for instance in self.rows.live)):
                 self._agree(confirmed_at=self.world.now)
         elif new_epoch or asked.generation > self.generation:
-            if why := self._refusal(asked):
-                return why
-            if self._take_wishes({one.key: one for one in asked.wishes}):
+            if reason := self._refusal(asked):
+                return reason
+            if self._take_wishes({wish.key: wish for wish in asked.wishes}):
                 self._agree(confirmed_at=self.world.now, lease_s=asked.lease_s)
             self._hold(asked)
             self.epoch, self.generation = asked.epoch, asked.generation
-            if not self.rows.ended and all(one.desired is Desired.STOP for one in asked.wishes):
+            if not self.rows.ended and all(wish.desired is Desired.STOP for wish in asked.wishes):
                 self.stop()
         self.advance()
         return self._report()
 
     def _new(self, asked: Request) -> list[Instance]:
-        known = {one.key for one in self.rows.instances}
-        return [one for one in asked.wishes or () if one.desired is Desired.HOLD and one.key not in known]
+        known = {instance.key for instance in self.rows.instances}
+        return [wish for wish in asked.wishes or () if wish.desired is Desired.HOLD and wish.key not in known]
 
     def _refusal(self, asked: Request) -> str:
         new, wishes = self._new(asked), asked.wishes or ()
         over = self.rows.desired is Desired.STOP or self.rows.ended
-        if self.terms.whole and not new and over and not any(one.begun for one in self._listed()):
-            return EXPIRED if any(one.desired is Desired.RUN for one in wishes) else ""
-        resumes = any(one.desired_attempt > one.attempt and not one.begun for one in wishes)
+        if self.terms.whole and not new and over and not any(instance.begun for instance in self._listed()):
+            return EXPIRED if any(wish.desired is Desired.RUN for wish in wishes) else ""
+        resumes = any(wish.desired_attempt > wish.attempt and not wish.begun for wish in wishes)
         if (new or resumes) and over and not self.rows.ended:
             return PASSING
         return "" if keeps_bids(self.world, asked.deployment, new) else NOT_KEPT
@@ -135,7 +135,10 @@ class Job(Deployment):
             return
         self._go_on()
         nodes, known = self.world.nodes, self.site.deployments
-        self.add(replace(one, machine=nodes[one.machine.id].seen_by(self.site), generation=0) for one in new)
+        self.add(
+            replace(instance, machine=nodes[instance.machine.id].seen_by(self.site), generation=0)
+            for instance in new
+        )
         self.store(version=asked.version, round=new[0].round)
         self.predecessors = [known[key] for key in asked.predecessors if key in known and not self.site.whole]
         self._agree(committed_until=self.world.now + timedelta(seconds=NUMBERS.commit_lifetime_s))
@@ -151,37 +154,45 @@ class Job(Deployment):
         """Give the instances their wishes; return whether one of them starts something."""
         changes: dict[Desired, list[Instance]] = {}
         again = []
-        for one in self.rows.instances:
-            wish = wishes.get(one.key)
-            if desired := merge_received_desired(one.desired, one.status, wish.desired if wish else None):
-                changes.setdefault(desired, []).append(one)
-            elif wish and needs_another_attempt(one.desired, one.attempt, wish.desired, wish.desired_attempt):
-                again.append(one)
+        for instance in self.rows.instances:
+            wish = wishes.get(instance.key)
+            if desired := merge_received_desired(
+                instance.desired, instance.status, wish.desired if wish else None
+            ):
+                changes.setdefault(desired, []).append(instance)
+            elif wish and needs_another_attempt(
+                instance.desired, instance.attempt, wish.desired, wish.desired_attempt
+            ):
+                again.append(instance)
             if wish and not self.terms.whole:
-                self.change(one.key, leased=wish.leased, spare=one.spare and wish.spare)
-        for desired in (one for one in reversed(DESIRED_ORDER) if one in changes):
+                self.change(instance.key, leased=wish.leased, spare=instance.spare and wish.spare)
+        for desired in (desired for desired in reversed(DESIRED_ORDER) if desired in changes):
             self.do(ACTIONS[desired]("its orchestrator asks for it", tuple(changes[desired])))
-        serving = (one for one in self.rows.instances if one.key in wishes and wishes[one.key].current)
-        if taking := tuple(one for one in serving if one.phase in BESIDE):
+        serving = (
+            instance
+            for instance in self.rows.instances
+            if instance.key in wishes and wishes[instance.key].current
+        )
+        if taking := tuple(instance for instance in serving if instance.phase in BESIDE):
             self.do(SwitchOver("its orchestrator asks for it", taking))
-        for one in again:
-            self._again(one)
+        for instance in again:
+            self._again(instance)
         return bool(again or changes.keys() & WANTED)
 
-    def _again(self, one: Instance) -> None:
-        if one.live:
-            if one.begun and self.rows.desired is Desired.RUN:
-                self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
+    def _again(self, instance: Instance) -> None:
+        if instance.live:
+            if instance.begun and self.rows.desired is Desired.RUN:
+                self.change(instance.key, desired=Desired.RUN, desired_attempt=instance.attempt + 1)
             return
         let_go = self.terms.whole and self.rows.ended
         if not let_go:
             self._go_on()
-            self.do(SwitchOver("its orchestrator asks for it", (one,)))
-        if let_go or not keeps_bids(self.world, self.rows.id, [one]):
+            self.do(SwitchOver("its orchestrator asks for it", (instance,)))
+        if let_go or not keeps_bids(self.world, self.rows.id, [instance]):
             failed = {"status": AllocationStatus.FAILED, "cause": Cause.REFUSED, "interruption": None}
-            self.change(one.key, desired=Desired.RUN, attempt=one.attempt + 1, **failed)
+            self.change(instance.key, desired=Desired.RUN, attempt=instance.attempt + 1, **failed)
         else:
-            self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
+            self.change(instance.key, desired=Desired.RUN, desired_attempt=instance.attempt + 1)
 
     def apply(self, plan: StepPlan) -> None:
         """Note that the job is given back."""
@@ -199,8 +210,8 @@ class Job(Deployment):
     def calm_until(self) -> float:
         """Return the end of the lease, or of the commit."""
         job, live = self.terms, self.rows.live
-        leased = job.lease_s and any(one.leased for one in live)
-        held = job.committed_until if any(one.desired is Desired.HOLD for one in live) else None
+        leased = job.lease_s and any(instance.leased for instance in live)
+        held = job.committed_until if any(instance.desired is Desired.HOLD for instance in live) else None
         ends = seconds(job.confirmed_at) + (
             job.lease_s if leased else resolve_offline_limit_s(job.offline_limit_s)
         )
@@ -208,8 +219,12 @@ class Job(Deployment):
 
     def _listed(self) -> tuple[Instance, ...]:
         if self.terms.whole:
-            return tuple(one for one in self.rows.instances if one.round == self.epoch)
-        return tuple(one for one in self.rows.instances if one.current or one.live or not one.retired)
+            return tuple(instance for instance in self.rows.instances if instance.round == self.epoch)
+        return tuple(
+            instance
+            for instance in self.rows.instances
+            if instance.current or instance.live or not instance.retired
+        )
 
     def _report(self) -> Report:
         rows = self.rows
@@ -261,9 +276,11 @@ def keeps_bids(world: World, deployment: str, instances: list[Instance]) -> bool
     """Say whether the nodes of these instances give them room."""
     return all(
         world.keeps_bid(
-            deployment, world.nodes[key], [one.name for one in instances if one.machine.id == key]
+            deployment,
+            world.nodes[key],
+            [instance.name for instance in instances if instance.machine.id == key],
         )
-        for key in dict.fromkeys(one.machine.id for one in instances)
+        for key in dict.fromkeys(instance.machine.id for instance in instances)
     )
 
 
@@ -273,7 +290,7 @@ def accept(
     """Answer a request of the orchestrator `home`, which `hear`s the reports."""
     job = site.deployments.get(asked.deployment)
     if not isinstance(job, Job):
-        held = [one for one in asked.wishes or () if one.desired is Desired.HOLD]
+        held = [wish for wish in asked.wishes or () if wish.desired is Desired.HOLD]
         if not held or not keeps_bids(world, asked.deployment, held):
             return NOT_KEPT if held else NOT_FOUND
         job = Job(world, site, asked.deployment, home, hear)

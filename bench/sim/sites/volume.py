@@ -44,12 +44,19 @@ class Volume:
             return None
         nodes = self._world.nodes
         origin = holder = destination = nodes[update.move.origins[self.node].id]
-        later = (one for one in self._deployment.rows.instances if one.round > update.round and not one.spare)
-        for one in sorted((one for one in later if one.node == self.node), key=lambda one: one.round):
-            if one.key in self.ran:
-                holder = destination = nodes[one.machine.id]
-            elif one.new and one.live and (one.machine.id == origin.id) == update.back:
-                destination = nodes[one.machine.id]
+        later = (
+            instance
+            for instance in self._deployment.rows.instances
+            if instance.round > update.round and not instance.spare
+        )
+        for instance in sorted(
+            (instance for instance in later if instance.node == self.node),
+            key=lambda instance: instance.round,
+        ):
+            if instance.key in self.ran:
+                holder = destination = nodes[instance.machine.id]
+            elif instance.new and instance.live and (instance.machine.id == origin.id) == update.back:
+                destination = nodes[instance.machine.id]
         return holder, destination
 
     def observed(self, update: UpdateFacts) -> UpdateFacts:
@@ -81,21 +88,23 @@ class Volume:
 
     def copy_rest(self) -> None:
         """Ask for the last pass."""
-        for transfer in (one for one in self._transfers if one.state in UNDER_WAY):
+        for transfer in (transfer for transfer in self._transfers if transfer.state in UNDER_WAY):
             transfer.state = TransferState.FINISHING
 
     def go_back(self) -> None:
         """End the transfers that have not finished."""
-        for transfer in (one for one in self._transfers if one.state is not TransferState.DONE):
+        for transfer in (
+            transfer for transfer in self._transfers if transfer.state is not TransferState.DONE
+        ):
             transfer.state = TransferState.CANCELLED
 
     def clear_up(self, update: UpdateFacts, state: UpdateState) -> None:
         """Delete the copies that an ended move has made superfluous."""
         self.go_back()
-        done = [one for one in self._transfers if one.state is TransferState.DONE]
+        done = [transfer for transfer in self._transfers if transfer.state is TransferState.DONE]
         holders = set((self.way(update) or ())[:1])
         if state is UpdateState.DONE:
-            holders |= {one.source for one in done}
+            holders |= {transfer.source for transfer in done}
         for transfer in done:
             if transfer.target not in holders:
                 self.home = transfer.source if self.home is transfer.target else self.home
@@ -106,14 +115,22 @@ class Volume:
         self._transfers = []
 
     def _transfer(self, source: Node, target: Node) -> Transfer | None:
-        return next((one for one in self._transfers if (one.source, one.target) == (source, target)), None)
+        return next(
+            (
+                transfer
+                for transfer in self._transfers
+                if (transfer.source, transfer.target) == (source, target)
+            ),
+            None,
+        )
 
     def _pass(self, transfer: Transfer) -> None:
         if transfer.state not in (*UNDER_WAY, TransferState.FINISHING):
             return
         ends, home = (transfer.source, transfer.target), self._deployment.site
         reached = all(
-            one.works and (one.site is home or (one.site.reachable and home.reachable)) for one in ends
+            machine.works and (machine.site is home or (machine.site.reachable and home.reachable))
+            for machine in ends
         )
         if reached and home.up and transfer.state is not TransferState.CAUGHT_UP:
             if not transfer.back and self._world.chance.random() < self._world.weather.lost / 2:

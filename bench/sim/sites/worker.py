@@ -31,12 +31,15 @@ class Worker:
     def wake(self) -> None:
         """Begin the work that is due."""
         loop = self._world.loop
-        for one in self._deployment.rows.live:
-            if not one.site and self._node(one).works and self._due(one):
-                at = min(self._done_at.get(one.key) or loop.now + self._takes_s(one), self._killed_at(one))
-                if at != self._done_at.get(one.key):
-                    self._done_at[one.key] = at
-                    loop.at(at, self._finish, one.key, at)
+        for instance in self._deployment.rows.live:
+            if not instance.site and self._node(instance).works and self._due(instance):
+                at = min(
+                    self._done_at.get(instance.key) or loop.now + self._takes_s(instance),
+                    self._killed_at(instance),
+                )
+                if at != self._done_at.get(instance.key):
+                    self._done_at[instance.key] = at
+                    loop.at(at, self._finish, instance.key, at)
 
     def end(self, key: str, status: AllocationStatus, cause: str) -> None:
         """End an instance, and record how."""
@@ -46,28 +49,28 @@ class Worker:
 
     def kill(self, key: str) -> None:
         """End the execution of an instance, without a word to its site."""
-        one = self._deployment.instance(key)
-        if self._node(one).executions.pop(key, None):
-            self._world.stopped(self._deployment, one)
+        instance = self._deployment.instance(key)
+        if self._node(instance).executions.pop(key, None):
+            self._world.stopped(self._deployment, instance)
 
-    def _node(self, one: Instance) -> Node:
-        return self._world.nodes[one.machine.id]
+    def _node(self, instance: Instance) -> Node:
+        return self._world.nodes[instance.machine.id]
 
-    def _due(self, one: Instance) -> bool:
-        if not one.begun:
-            return one.desired is Desired.STANDBY and not one.prepared
-        return _stopping(one) or one.key not in self._node(one).executions
+    def _due(self, instance: Instance) -> bool:
+        if not instance.begun:
+            return instance.desired is Desired.STANDBY and not instance.prepared
+        return _stopping(instance) or instance.key not in self._node(instance).executions
 
-    def _takes_s(self, one: Instance) -> float:
+    def _takes_s(self, instance: Instance) -> float:
         chance = self._world.chance
-        if not _stopping(one):
+        if not _stopping(instance):
             return chance.uniform(*START_S)
         return NUMBERS.allocation_stop_grace_s if chance.random() < STUBBORN else chance.uniform(*STOP_S)
 
-    def _killed_at(self, one: Instance) -> float:
+    def _killed_at(self, instance: Instance) -> float:
         """Return when an instance that does not stop is killed because of its lease."""
         job = self._deployment.rows.job
-        if job is None or not (job.lease_s and one.leased and one.desired in UNWANTED):
+        if job is None or not (job.lease_s and instance.leased and instance.desired in UNWANTED):
             return math.inf
         grace_s = NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s
         return seconds(job.confirmed_at) + job.lease_s + grace_s
@@ -77,19 +80,19 @@ class Worker:
             return
         del self._done_at[key]
         deployment = self._deployment
-        one = next((one for one in deployment.rows.live if one.key == key), None)
-        if one is None or not (self._node(one).works and self._due(one)):
+        instance = next((instance for instance in deployment.rows.live if instance.key == key), None)
+        if instance is None or not (self._node(instance).works and self._due(instance)):
             return
-        if one.desired in UNWANTED:
+        if instance.desired in UNWANTED:
             self.end(key, AllocationStatus.TERMINATED, "stopped")
-        elif self._world.flaws.get(one.hash) is Flaw.NO_IMAGE:
+        elif self._world.flaws.get(instance.hash) is Flaw.NO_IMAGE:
             self.end(key, AllocationStatus.FAILED, "image_missing")
-        elif not one.begun:
+        elif not instance.begun:
             deployment.change(key, prepared=True)
-        elif one.status is AllocationStatus.RUNNING or _stopping(one):
-            self._again(one)
+        elif instance.status is AllocationStatus.RUNNING or _stopping(instance):
+            self._again(instance)
         else:
-            self._start(one)
+            self._start(instance)
         deployment.wake()
 
     def _again(self, one: Instance, **values: object) -> None:
@@ -98,39 +101,39 @@ class Worker:
             one.key, status=AllocationStatus.PENDING, attempt=one.attempt + 1, up_at=None, health="", **values
         )
 
-    def _start(self, one: Instance) -> None:
+    def _start(self, instance: Instance) -> None:
         world, deployment = self._world, self._deployment
-        world.started(deployment, one)
-        self._node(one).executions[one.key] = deployment
-        ill = world.flaws.get(one.hash) is Flaw.NEVER_HEALTHY
+        world.started(deployment, instance)
+        self._node(instance).executions[instance.key] = deployment
+        ill = world.flaws.get(instance.hash) is Flaw.NEVER_HEALTHY
         deployment.change(
-            one.key,
+            instance.key,
             status=AllocationStatus.RUNNING,
             cause="",
             health=HealthState.STARTING if ill else HealthState.NONE,
             up_at=None if world.up_s else world.now,
         )
         if world.up_s and not ill:
-            world.loop.after(world.up_s, self._settle, one.key, one.attempt)
+            world.loop.after(world.up_s, self._settle, instance.key, instance.attempt)
 
     def _settle(self, key: str, attempt: int) -> None:
         """Record what has become of an attempt soon after its start."""
         world, deployment = self._world, self._deployment
-        one = deployment.instance(key)
-        if one.attempt != attempt or key not in self._node(one).executions or _stopping(one):
+        instance = deployment.instance(key)
+        if instance.attempt != attempt or key not in self._node(instance).executions or _stopping(instance):
             return
-        if not self._node(one).works:
+        if not self._node(instance).works:
             world.loop.after(world.up_s, self._settle, key, attempt)
-        elif world.flaws.get(one.hash) is not Flaw.CRASHES:
+        elif world.flaws.get(instance.hash) is not Flaw.CRASHES:
             deployment.change(key, up_at=world.now, early_ends=0)
-            if one.awaited_to_end:
+            if instance.awaited_to_end:
                 self.end(key, AllocationStatus.COMPLETED, Cause.COMPLETED)
-        elif one.awaited_to_end or one.early_ends >= RESTARTS_MAX:
+        elif instance.awaited_to_end or instance.early_ends >= RESTARTS_MAX:
             self.end(key, AllocationStatus.FAILED, Cause.EXIT_CODE)
         else:
-            self._again(one, early_ends=one.early_ends + 1, cause=Cause.EXIT_CODE)
+            self._again(instance, early_ends=instance.early_ends + 1, cause=Cause.EXIT_CODE)
         deployment.wake()
 
 
-def _stopping(one: Instance) -> bool:
-    return one.desired in UNWANTED or one.desired_attempt > one.attempt
+def _stopping(instance: Instance) -> bool:
+    return instance.desired in UNWANTED or instance.desired_attempt > instance.attempt

@@ -10,7 +10,7 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from bench.crowd import add
-from bench.list import ASKED, places_of
+from bench.list import ASKED, build_places
 from capabilities.paging import KeyPaginator, load_page_rows
 from deployments.models import Deployment, DeploymentEvent
 from deployments.selectors import (
@@ -42,7 +42,7 @@ def test_every_list_asks_as_many_queries_for_hundreds_as_for_ten(crowd, people):
             for person in ("alice",) if name == "list-admin" else ("alice", "bob"):
                 for path in paths:
                     with CaptureQueriesContext(connection) as queries:
-                        answer = clients[person].get(path.format(**places_of(count)))
+                        answer = clients[person].get(path.format(**build_places(count)))
                     assert answer.status_code == 200, path
                     found[person, path] = len(queries)
         return found
@@ -99,7 +99,7 @@ def test_no_list_reads_the_rows_of_all_deployments(crowd, people):
         for person in ("alice", "bob"):
             client = people.client(person)
             for path in (*ASKED["list-rest"], *ASKED["list-page"]):
-                client.get(path.format(**places_of(FEW)))
+                client.get(path.format(**build_places(FEW)))
         asked = {query["sql"] for query in queries if query["sql"].startswith("SELECT")}
     with connection.cursor() as cursor:
         steps = {

@@ -108,8 +108,8 @@ def test_news_and_deaths_go_round_among_members_that_are_not_all_connected():
 class Cut(Members):
     """Members that no connection leads to once they are dead."""
 
-    def connected(self, one: str, other: str) -> bool:
-        return not self.dead & {one, other} and super().connected(one, other)
+    def connected(self, member: str, other: str) -> bool:
+        return not self.dead & {member, other} and super().connected(member, other)
 
 
 def test_who_dies_before_anybody_has_chosen_it_is_gone_everywhere_all_the_same():
