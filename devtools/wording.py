@@ -18,8 +18,8 @@ HEADLESS = re.compile(
 
 def faults(source: str) -> Iterator[tuple[int, str]]:
     """Yield the line and the text of each sentence without a subject."""
-    for found in HEADLESS.finditer(source):
-        yield source.count("\n", 0, found.start()) + 1, found[0].strip()
+    for match in HEADLESS.finditer(source):
+        yield source.count("\n", 0, match.start()) + 1, match[0].strip()
 
 
 def main() -> None:

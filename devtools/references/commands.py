@@ -28,11 +28,11 @@ ALIASES_ABOUT = (
 def commands_page() -> str:
     """Return the page in Markdown."""
     root = click.Context(cli, info_name="./dms")
-    common = [record for one in cli.params if (record := one.get_help_record(root))]
+    common = [record for parameter in cli.params if (record := parameter.get_help_record(root))]
     blocks, seen = [INTRODUCTION, _table("option", common)], dict[click.Command, str]()
     for title, contexts in group_commands_by_chapter(root).items():
         blocks.append(f"## {title}")
-        for context in sorted(contexts, key=lambda one: one.info_name == "compose"):
+        for context in sorted(contexts, key=lambda context: context.info_name == "compose"):
             blocks += _command(context, "###", seen)
     aliases = [(f"`{name}`", f"`{taught}`") for name, taught in ALIASES.items()]
     blocks += ["## Other names", ALIASES_ABOUT, table(("name", "see"), aliases)]
@@ -72,4 +72,6 @@ def _paragraphs(text: str) -> Iterator[str]:
 
 def _escaped(text: str) -> str:
     """Return the text in one line, so that Markdown shows it as it is. Words in backticks are code already."""
-    return re.sub(r"(`[^`]*`)|[\\*<$]|\](?=\()", lambda one: one[1] or f"\\{one[0]}", " ".join(text.split()))
+    return re.sub(
+        r"(`[^`]*`)|[\\*<$]|\](?=\()", lambda match: match[1] or f"\\{match[0]}", " ".join(text.split())
+    )

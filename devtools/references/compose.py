@@ -29,7 +29,7 @@ def compose_page() -> str:
 
 
 def _table(known: Set[str], notes: list[dict[str, str]]) -> str:
-    rows = [(one["names"].split(), one["here"], one.get("detail", "")) for one in notes]
+    rows = [(note["names"].split(), note["here"], note.get("detail", "")) for note in notes]
     plain = sorted(set(known).difference(*(names for names, _, _ in rows)))
     cells = [
         (", ".join(f"`{name}`" for name in names), *rest) for names, *rest in [(plain, "same", ""), *rows]

@@ -60,7 +60,9 @@ def _map_in(schema: Schema) -> Schema | None:
         definition: Schema = ensemble_schema()["$defs"][schema["$ref"].rpartition("/")[2]]
         return definition
     inner = (schema.get("items"), schema.get("additionalProperties"), *schema.get("anyOf", ()))
-    candidates = (one for one in inner if isinstance(one, Mapping) and "$ref" not in one)
+    candidates = (
+        subschema for subschema in inner if isinstance(subschema, Mapping) and "$ref" not in subschema
+    )
     return next(filter(None, map(_map_in, candidates)), None)
 
 

@@ -24,7 +24,10 @@ def environment_page() -> str:
     """Return the page in Markdown."""
     blocks = [INTRODUCTION]
     for title, variables in GROUPS.items():
-        rows = [f"| `{one.name}` | {one.default or _default(one)} | {one.meaning} |" for one in variables]
+        rows = [
+            f"| `{variable.name}` | {variable.default or _default(variable)} | {variable.meaning} |"
+            for variable in variables
+        ]
         blocks += [f"## {title}", "\n".join(["| variable | default | meaning |", "|---|---|---|", *rows])]
     return "\n\n".join(blocks) + "\n"
 

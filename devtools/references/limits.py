@@ -42,7 +42,9 @@ OF_DOCUMENTS = (
 
 def limits_page() -> str:
     """Return the page in Markdown."""
-    fixed = [(one.most, one.what) for one in vars(limits).values() if isinstance(one, limits.ParserLimit)]
+    fixed = [
+        (limit.most, limit.what) for limit in vars(limits).values() if isinstance(limit, limits.ParserLimit)
+    ]
     of_input = [
         (f"{Numbers.ensemble_max_bytes >> 10:,}", "KiB in a file", variable("ensemble_max_bytes")),
         *((amount(name), what, variable(name)) for name, what in OF_DOCUMENTS),

@@ -32,12 +32,12 @@ def _table(*, operators: bool) -> str:
     rows = [
         (
             f"`{kind}`",
-            one["when"],
-            one.get("until", ""),
+            occasion["when"],
+            occasion.get("until", ""),
             "yes" if is_kind_enabled(Way.MAIL, {}, kind) else "no",
         )
         for kind in Kind
         if NOTICE_KIND_INFO[kind].operators == operators
-        for one in occasions[kind]
+        for occasion in occasions[kind]
     ]
     return table(("kind", "is sent when", "is one notice until", "by mail at first"), rows)

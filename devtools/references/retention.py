@@ -35,16 +35,16 @@ NUMBER = re.compile(r"NUMBERS\.(\w+)")
 
 def retention_page() -> str:
     """Return the page in Markdown."""
-    found = sorted(_rules(), key=lambda pair: pair[0].model)
+    rules = sorted(_rules(), key=lambda pair: pair[0].model)
     expiring = [
         (f"`{rule.model}`", rule.why, _kept(rule, source))
-        for rule, source in found
+        for rule, source in rules
         if not isinstance(rule, CascadeRule | KeepForeverRule)
     ]
     following = [
-        (f"`{rule.model}`", f"`{rule.parent}`") for rule, _ in found if isinstance(rule, CascadeRule)
+        (f"`{rule.model}`", f"`{rule.parent}`") for rule, _ in rules if isinstance(rule, CascadeRule)
     ]
-    staying = [(f"`{rule.model}`", rule.why) for rule, _ in found if isinstance(rule, KeepForeverRule)]
+    staying = [(f"`{rule.model}`", rule.why) for rule, _ in rules if isinstance(rule, KeepForeverRule)]
     return page(
         INTRODUCTION.format(deployment=amount("deployment_kept_s")),
         "## Rows that expire",
@@ -62,16 +62,16 @@ def _rules() -> Iterator[tuple[RetentionRule, str]]:
         if find_spec(name := f"{config.name}.retention"):
             module = import_module(name)
             calls = [
-                ast.unparse(one) for one in ast.walk(ast.parse(inspect.getsource(module))) if _is_rule(one)
+                ast.unparse(node) for node in ast.walk(ast.parse(inspect.getsource(module))) if _is_rule(node)
             ]
             for rule in module.RULES:
-                source = next((one for one in calls if one.startswith(_beginning(rule))), "")
-                calls = [one for one in calls if one is not source]
+                source = next((call for call in calls if call.startswith(_beginning(rule))), "")
+                calls = [call for call in calls if call is not source]
                 yield rule, source
 
 
 def _is_rule(node: ast.AST) -> bool:
-    return isinstance(node, ast.Call) and any(one.arg == "why" for one in node.keywords)
+    return isinstance(node, ast.Call) and any(keyword.arg == "why" for keyword in node.keywords)
 
 
 def _beginning(rule: RetentionRule) -> str:
