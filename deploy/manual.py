@@ -27,7 +27,10 @@ def on_config(config: MkDocsConfig) -> None:
     config.nav = [
         {"Overview": "index.md"},
         {"Contents": f"{CONTENTS}.md"},
-        *({one.title: [{page.title: f"{page.name}.md"} for page in one.entries]} for one in load_chapters()),
+        *(
+            {chapter.title: [{page.title: f"{page.name}.md"} for page in chapter.entries]}
+            for chapter in load_chapters()
+        ),
     ]
     config.mdx_configs["toc"] = {"slugify": lambda title, _separator: format_heading_anchor(title)}
 
@@ -42,4 +45,6 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 def on_page_markdown(markdown: str, **_others: object) -> str:
     """Name the files of the source, which the site lacks, and undo the escapes that only GitHub's Markdown knows."""
     named = LINK_TO_SOURCE.sub(r'<span title="In the source: \2">\1</span>', markdown)
-    return CODE_OR_ESCAPE.sub(lambda one: escape(one[1]) if one[1] else one[0].replace(r"\|", "|"), named)
+    return CODE_OR_ESCAPE.sub(
+        lambda match: escape(match[1]) if match[1] else match[0].replace(r"\|", "|"), named
+    )

@@ -73,7 +73,7 @@ class StaticFiles(BuildHookInterface[Any]):
     def dependencies(self) -> list[str]:
         """Return what the build needs: Django collects the files of all applications, in their tested versions."""
         # pip refuses other versions of what it has installed for hatchling, such as `packaging`.
-        there = {one.name.lower() for one in distributions()}
+        there = {distribution.name.lower() for distribution in distributions()}
         pins = locked(Path(self.root, "requirements.txt"))
         return [*(pin for pin in pins if pin.partition("==")[0] not in there), NPM]
 
