@@ -93,8 +93,8 @@ class Shop:
         """Wait until it takes an order, and check that it has all earlier ones."""
         try:
             wait_for(self.takes_an_order, what="an order", timeout_s=WAIT_S, every_s=0.5)
-        except AssertionError as fault:
-            raise AssertionError(f"{fault}\n{self.timeline()}") from None
+        except AssertionError as error:
+            raise AssertionError(f"{error}\n{self.timeline()}") from None
         listed = wait_for(lambda: self.ask("GET", "/orders"), what="the list of orders")
         assert listed is not None
         assert set(listed.json()) >= self.confirmed

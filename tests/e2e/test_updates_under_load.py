@@ -101,8 +101,8 @@ def ordering(address: str) -> Iterator[list[Future[str]]]:
     def order(number: int) -> str:
         try:
             answer = http.post(f"/orders/{number}")
-        except httpx.HTTPError as fault:
-            return f"{time.strftime('%X')} {fault!r}"
+        except httpx.HTTPError as error:
+            return f"{time.strftime('%X')} {error!r}"
         return (
             answer.text
             if answer.is_success

@@ -82,8 +82,8 @@ def test_a_command_has_the_limits_rights_and_network_of_the_allocation_and_ends_
     def start() -> None:
         try:
             rig.docker.start(request)
-        except ExecutorError as fault:
-            faults.append(fault)
+        except ExecutorError as error:
+            faults.append(error)
 
     thread = threading.Thread(target=start)
     thread.start()

@@ -134,7 +134,7 @@ def test_a_subnet_takes_nothing_from_the_machine_or_from_another_deployment(
     tables = tmp_path / "fib_trie"
     tables.write_text("Id 52:\n  |-- 10.213.243.7\n     /32 universe UNICAST\n")
     monkeypatch.setattr(routes, "TABLES", tables)
-    for network, guest, why in (
+    for network, guest, reason in (
         (chosen(242), False, "overlaps 10.213.242.0/24 of the network dms-"),
         (chosen(242), True, "overlaps another network on this machine"),
         (chosen(243), False, "overlaps 10.213.243.7/32, which this machine uses"),
@@ -142,7 +142,7 @@ def test_a_subnet_takes_nothing_from_the_machine_or_from_another_deployment(
         ({"name": "fixed", "subnet": "10.99.0.0/24"}, True, "only a /24 or less within 10.213.0.0/16"),
     ):
         for step in (rig.docker.prepare, rig.docker.start):
-            with pytest.raises(ExecutorError, match=f"the network fixed cannot have the subnet .*{why}"):
+            with pytest.raises(ExecutorError, match=f"the network fixed cannot have the subnet .*{reason}"):
                 step(sleeper(rig, network, of_other_site=guest))
     assert networks_of(docker_client, rig.deployment) == []
     address = rig.docker.start(sleeper(rig, chosen(244), of_other_site=True)).priv_addr

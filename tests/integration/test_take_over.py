@@ -150,8 +150,8 @@ def get(place: tuple[str, int], path: str = "/") -> str:
     with closing(http.client.HTTPConnection(*place, timeout=30)) as link:
         try:
             return ask(link, path)
-        except (OSError, http.client.HTTPException) as fault:
-            return type(fault).__name__
+        except (OSError, http.client.HTTPException) as error:
+            return type(error).__name__
 
 
 def version_at(place: tuple[str, int]) -> str:

@@ -48,11 +48,11 @@ def test_a_guest_without_docker(tmp_path: Path, kept: bool) -> None:
         assert has_sandboxed_guests(bench.home)
         command = executor.open_terminal(name, ExecCommand(argv=("uname",)))
         assert (command.read(), command.read(), command.wait()) == (("stdout", b"Linux\n"), None, 0)
-        for refused, why in (
+        for refused, reason in (
             (ExecCommand(argv=("id",), user="ann"), "as root"),
             (ExecCommand(argv=SshCommand().argv), "own SSH"),
         ):
-            with pytest.raises(ExecutorError, match=why):
+            with pytest.raises(ExecutorError, match=reason):
                 executor.open_terminal(name, refused)
         with socket.create_server(("127.0.0.1", 0)) as server:
             server.settimeout(0)

@@ -26,8 +26,8 @@ def main(database: str, engine: str | None, long: bool, arguments: tuple[str, ..
     try:
         install_python_packages()
         sys.exit(run_pytest(arguments, database=database, engine=engine))
-    except SetupError as fault:
-        sys.exit(str(fault))
+    except SetupError as error:
+        sys.exit(str(error))
     except Refusal as refusal:
         sys.exit(refusal.detail_with_hint)
 

@@ -121,8 +121,8 @@ def _redis() -> str:
 
     try:
         return locate_broker_program()
-    except StartupError as fault:
-        raise Missing(str(fault)) from None
+    except StartupError as error:
+        raise Missing(str(error)) from None
 
 
 def _postgres() -> str:

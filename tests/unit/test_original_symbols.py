@@ -40,8 +40,8 @@ def test_what_it_points_to_exists(pointer: str) -> None:
 
 
 def test_every_line_has_a_test_or_a_reason() -> None:
-    for symbol, (here, test, why) in rows().items():
-        assert why or here, f"{symbol}: neither here nor explained"
+    for symbol, (here, test, reason) in rows().items():
+        assert reason or here, f"{symbol}: neither here nor explained"
         assert test or not here, f"{symbol}: no test shows it"
         if test:
             assert (ROOT / test).is_file(), f"{symbol}: {test} does not exist"

@@ -173,8 +173,8 @@ def test_chains_are_bounded() -> None:
 def test_random_documents_never_crash(document: Any) -> None:
     try:
         Token.parse({"dms": document})
-    except TokenError as fault:
-        assert fault.code == "bad_token"
+    except TokenError as error:
+        assert error.code == "bad_token"
 
 
 def test_issue_refuses_what_parse_would() -> None:

@@ -116,7 +116,7 @@ def fault(words: str) -> str:
 def test_every_command_that_is_named_exists() -> None:
     named = {(path, found[1].strip()) for path, text in said() for found in COMMAND.finditer(text)}
     assert len(named) > 150
-    wrong = [f"{path}: ./dms {words}: {why}" for path, words in sorted(named) if (why := fault(words))]
+    wrong = [f"{path}: ./dms {words}: {reason}" for path, words in sorted(named) if (reason := fault(words))]
     assert not wrong, "\n".join(wrong)
 
 

@@ -59,8 +59,8 @@ def test_an_attempt_is_overdue_after_its_own_time() -> None:
     row = deployment.allocations.get(name="one")
     assert row.started_at is not None
     assert list_overdue_attempts(node, row.started_at + timedelta(minutes=59)) == []
-    ((executor, execution, why),) = list_overdue_attempts(node, row.started_at + timedelta(minutes=60))
-    assert (executor, execution, "3600 s" in why) == (row.executor, row.execution_id, True)
+    ((executor, execution, reason),) = list_overdue_attempts(node, row.started_at + timedelta(minutes=60))
+    assert (executor, execution, "3600 s" in reason) == (row.executor, row.execution_id, True)
     Allocation.objects.filter(pk=row.pk).update(desired="stop")
     assert list_overdue_attempts(node, row.started_at + timedelta(hours=2)) == []
 

@@ -111,7 +111,7 @@ def test_who_is_near_by_its_own_word_alone_gets_nothing() -> None:
     )
     placement = solve_within_time_limit(problem)
     assert placement.providers["m"] == str(near.node.pk)
-    whys = {why.offer.provider: why.reason.available for why in explain_bids(problem, placement)}
+    whys = {reason.offer.provider: reason.reason.available for reason in explain_bids(problem, placement)}
     assert whys[str(far.node.pk)].startswith("light takes 10")
     assert whys[str(liar.node.pk)] == "the connection was not measured"
 

@@ -86,8 +86,8 @@ class Judge:
             # A name that is empty or has a slash may make the address that of another operation.
             if answer.status_code >= 400 or all(str(key) and "/" not in str(key) for key in keys.values()):
                 operation.Case(path_parameters=keys).validate_response(response, checks=CHECKS)
-        except (AssertionError, BaseExceptionGroup) as fault:
-            said = getattr(fault, "exceptions", [fault])[0]
+        except (AssertionError, BaseExceptionGroup) as error:
+            said = getattr(error, "exceptions", [error])[0]
             what = f"{operation.label} {answer.status_code} {' '.join(str(said).partition('assert ')[0].split()):.400}"
             self.faults.setdefault(what, f"{address:.150} {data:.300}")
 

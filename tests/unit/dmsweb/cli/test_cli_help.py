@@ -88,8 +88,8 @@ def test_every_example_parses(tmp_path, monkeypatch):
     for line in sorted({line for ctx in COMMANDS.values() for line in list_command_examples(ctx)}):
         try:
             parse(shlex.split(line)[1:])
-        except click.UsageError as fault:
-            wrong.append(f"{line}: {fault.format_message()}")
+        except click.UsageError as error:
+            wrong.append(f"{line}: {error.format_message()}")
     assert not wrong, "\n".join(wrong)
 
 

@@ -29,8 +29,8 @@ def test_an_address_means_what_it_means_to_libpq(user, password, name, servers):
 def test_any_text_is_read_or_refused_without_its_password(text):
     try:
         assert DatabaseAddress.parse(f"postgresql://dms:S3cr3t{text}").servers
-    except ValueError as fault:
-        assert "S3cr3t" not in str(fault)
+    except ValueError as error:
+        assert "S3cr3t" not in str(error)
 
 
 @pytest.mark.parametrize("url", ["postgres://a,b:6432/dms", "postgresql:///dms?host=a,b&port=6432"])

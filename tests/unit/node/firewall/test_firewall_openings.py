@@ -30,8 +30,8 @@ def test_an_opening_is_read_as_it_is_written(opening):
 def test_any_text_is_an_opening_or_is_refused(text):
     try:
         opening = parse_opening(text)
-    except ValueError as fault:
-        said = str(fault)
+    except ValueError as error:
+        said = str(error)
     else:
         said = repr(text) if parse_opening(format_opening(opening)) == opening else ""
     assert repr(text) in said

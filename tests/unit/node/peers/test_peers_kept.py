@@ -116,9 +116,9 @@ def test_each_failure_to_connect_says_its_step(here, there):
         assert answer["Status"] == "FAILED"
         return answer["Step"], answer["Error"]
 
-    step, why = failed("/ip4/127.0.0.1/tcp/9000/p2p/12D3KooW")
+    step, reason = failed("/ip4/127.0.0.1/tcp/9000/p2p/12D3KooW")
     assert step == "address"
-    assert "its peer id cannot be read" in why
+    assert "its peer id cannot be read" in reason
     assert failed(there.did)[0] == "address"
     assert failed("https://user@there.example")[0] == "address"
     steps: tuple[DeliveryStep, ...] = ("resolve", "tls", "answer")
@@ -131,9 +131,9 @@ def test_each_failure_to_connect_says_its_step(here, there):
         raise Refusal("not_authorized", "no token for /public/hello", status=403)
 
     there.answer = no
-    step, why = failed(there.did)
+    step, reason = failed(there.did)
     assert step == "refused"
-    assert "no token for /public/hello" in why
+    assert "no token for /public/hello" in reason
 
 
 def test_the_state_of_the_nodes_is_told_without_secrets(here):

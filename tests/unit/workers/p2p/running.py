@@ -181,8 +181,8 @@ class Running:
         def thread() -> None:
             try:
                 trio.run(within)
-            except BaseException as fault:  # noqa: BLE001 - the test looks at it
-                self.ended = fault
+            except BaseException as error:  # noqa: BLE001 - the test looks at it
+                self.ended = error
                 self.up.set()
 
         self._thread = threading.Thread(target=thread, daemon=True)

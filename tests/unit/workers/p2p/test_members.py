@@ -85,8 +85,8 @@ def test_who_does_not_speak_it_is_left_alone():
     async def asks(own, peer, connection):
         try:
             await own.new_stream(peer, ["/unheard/of"])
-        except failing.LIBP2P_ERRORS as fault:
-            faults.append(fault)
+        except failing.LIBP2P_ERRORS as error:
+            faults.append(error)
 
     with running() as make:
         strangers.stranger(make().addresses[0], asks)

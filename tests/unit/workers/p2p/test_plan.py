@@ -98,13 +98,13 @@ async def test_a_message_comes_out_as_it_went_in(data):
 
 async def test_what_is_too_large_or_broken_off_is_no_message():
     assert await read(b"", 10) is None
-    for data, why in (
+    for data, reason in (
         (prefix_with_length(b"x" * 11), "too large"),
         (prefix_with_length(b"x" * 10)[:-1], "after 9 of 10"),
         (b"\x01\x00", "within a length"),
         ((2**63).to_bytes(8, "little"), "too large"),
     ):
-        with pytest.raises(FrameError, match=why):
+        with pytest.raises(FrameError, match=reason):
             await read(data, 10)
 
 

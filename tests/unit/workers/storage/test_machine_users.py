@@ -59,7 +59,7 @@ def test_nobody_becomes_root(tmp_path: Path) -> None:
 def test_an_account_names_only_an_ordinary_user_that_exists(db: None, django_user_model: Any) -> None:
     user = django_user_model.objects.create(username="bob")
     assert set_machine_user(user, SOMEBODY.pw_name).machine_user == SOMEBODY.pw_name
-    for name, why in (("root", "every right"), ("nobody-here", "has no user")):
-        with pytest.raises(Refusal, match=why):
+    for name, reason in (("root", "every right"), ("nobody-here", "has no user")):
+        with pytest.raises(Refusal, match=reason):
             set_machine_user(user, name)
     assert set_machine_user(user, "").machine_user == ""

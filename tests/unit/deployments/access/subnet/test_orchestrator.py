@@ -160,8 +160,8 @@ def test_a_machine_that_says_it_cannot_join_is_not_waited_for(
         machines.odd[nodes[2].peer_id] = {"problem": "it has no /dev/net/tun", "public_key": None}
     deployment = machines.settle(submitted(nodes))
     assert deployment.status == states.RUNNING
-    why = "cannot have the subnet" if fault == "routes" else "no /dev/net/tun"
-    assert why in list_placement_warnings(deployment)[0].message and why in timeline(deployment)
+    reason = "cannot have the subnet" if fault == "routes" else "no /dev/net/tun"
+    assert reason in list_placement_warnings(deployment)[0].message and reason in timeline(deployment)
 
 
 def test_spreading_later_keeps_the_subnet_and_the_addresses(nodes: Nodes, machines: Machines) -> None:

@@ -113,9 +113,9 @@ def test_a_notice_then_the_owners_rule_unless_it_is_used_again() -> None:
     # The notice was written now, so two hours later it is over.
     end = timezone.now() + timedelta(hours=2, minutes=1)
     samples(row, end, 0.0)
-    ((executor, execution_id, why),) = check_idle_gpus(node, end)
+    ((executor, execution_id, reason),) = check_idle_gpus(node, end)
     assert (executor, execution_id) == ("process", row.execution_id)
-    assert why == "it left its GPUs idle, and the notice of 2 h is over"
+    assert reason == "it left its GPUs idle, and the notice of 2 h is over"
 
     # The site of another machine applies its owner's rule, and this one only writes the notice.
     Node.objects.filter(pk=node.pk).update(site="did:key:zother")

@@ -113,8 +113,8 @@ def test_two_nodes_with_gpus_go_to_two_machines_with_one_gpu_each(
     assert deployment_advance(made.pk) == states.PROVISIONING
     assert {row.node for row in made.allocations.all()} == {node, other}
     lost = Bid.objects.filter(verdict=Bid.Verdict.LOST).values_list("why", flat=True)
-    assert {why["check"] for why in lost} == {"capacity"}
-    assert {(why["needed"], why["available"]) for why in lost} == {
+    assert {reason["check"] for reason in lost} == {"capacity"}
+    assert {(reason["needed"], reason["available"]) for reason in lost} == {
         ("the GPUs of 2 nodes", "the GPUs of 1 node")
     }
 

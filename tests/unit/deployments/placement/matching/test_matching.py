@@ -195,18 +195,18 @@ def test_every_bid_hears_why_and_one_for_each_node_wins(problem: PlacementProble
     if not found.is_complete:
         assert told == []
         return
-    assert [why.offer for why in told] == list(problem.offers)
-    assert sorted(why.offer.ensemble_node for why in told if why.won) == sorted(found.providers)
-    for why in told:
-        swapped = dict(found.providers) | {why.offer.ensemble_node: why.offer.provider}
-        blocked = why.reason.check in ("spread", "capacity", "edge")
-        assert blocked == (not why.won and not keeps_all(problem, swapped))
-        if why.reason.check == "cost":
-            assert why.offer.cost >= next(
+    assert [reason.offer for reason in told] == list(problem.offers)
+    assert sorted(reason.offer.ensemble_node for reason in told if reason.won) == sorted(found.providers)
+    for reason in told:
+        swapped = dict(found.providers) | {reason.offer.ensemble_node: reason.offer.provider}
+        blocked = reason.reason.check in ("spread", "capacity", "edge")
+        assert blocked == (not reason.won and not keeps_all(problem, swapped))
+        if reason.reason.check == "cost":
+            assert reason.offer.cost >= next(
                 offer.cost
                 for offer in problem.offers
                 if (offer.ensemble_node, offer.provider)
-                == (why.offer.ensemble_node, found.providers[why.offer.ensemble_node])
+                == (reason.offer.ensemble_node, found.providers[reason.offer.ensemble_node])
             )
 
 
@@ -247,9 +247,9 @@ def test_a_provider_may_win_several_unless_they_are_to_spread() -> None:
     tight = replace(together, capacity={"p": {"cpu": 3}})
     assert solve_placement(tight).cost == 3
     lost = next(
-        why
-        for why in explain_bids(tight, solve_placement(tight))
-        if not why.won and why.offer.provider == "p"
+        reason
+        for reason in explain_bids(tight, solve_placement(tight))
+        if not reason.won and reason.offer.provider == "p"
     )
     assert (lost.reason.check, lost.reason.needed, lost.reason.available) == ("capacity", "4 cpu", "3 cpu")
 
@@ -268,7 +268,7 @@ def test_what_is_too_much_for_all_together_is_told_in_words() -> None:
     )  # fmt: skip
     # Of what only one of them can have, the other hears in the same words.
     two = replace(problem, offers=[*problem.offers, CostedOffer("b", "q", 2)])
-    (lost,) = [why for why in explain_bids(two, solve_placement(two)) if not why.won]
+    (lost,) = [reason for reason in explain_bids(two, solve_placement(two)) if not reason.won]
     assert (lost.reason.needed, lost.reason.available) == ("3 cores", "2 cores")
 
 
@@ -279,7 +279,7 @@ def test_light_is_the_first_to_judge_an_edge() -> None:
     problem = PlacementProblem([NodeDemand("a"), NodeDemand("b")], offers, [EdgeSpec("a", "b", 50)], links)
     found = solve_placement(problem)
     assert dict(found.providers) == {"a": "berlin", "b": "berlin"}
-    lost = next(why for why in explain_bids(problem, found) if why.offer.provider == "tokyo")
+    lost = next(reason for reason in explain_bids(problem, found) if reason.offer.provider == "tokyo")
     assert "light takes 59" in lost.reason.available
     far = replace(problem, edges=[EdgeSpec("a", "b", 80)])
     assert solve_placement(far).unmeasured == (("berlin", "tokyo"),)

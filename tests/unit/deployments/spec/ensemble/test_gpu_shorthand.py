@@ -65,8 +65,8 @@ def test_bad_short_form_is_refused_with_its_line(text):
 def test_any_text_is_refused_or_survives_formatting(text):
     try:
         gpus = parse_gpus(text)
-    except ShorthandError as fault:
-        assert "write" in str(fault) or "ask for" in str(fault)
+    except ShorthandError as error:
+        assert "write" in str(error) or "ask for" in str(error)
     else:
         assert parse_gpus(format_gpus(gpus)) == gpus
 
