@@ -55,7 +55,10 @@ def get_did_suffix(did: str) -> str:
 
 
 def ensure_peer_identity(did: str, choose_name: Callable[[str], str] = get_did_suffix) -> Identity:
-    """Return the identity of `did`. If it is new here, create it as a peer's, with the name that `choose_name` returns."""
+    """Return the identity of `did`.
+
+    If it is new here, create it as a peer's, with the name that `choose_name` returns.
+    """
     existing = Identity.objects.filter(did=did).first()
     if existing is not None:
         return existing

@@ -179,9 +179,10 @@ def deployment_get(identity: Identity, key: str, to: str = "") -> Deployment:
     """Return a deployment by its id, the first 8 or more characters of the id, its name, or `owner/name`.
 
     `capabilities.people.naming` says whose a name means. Of theirs, it is the one that is `serving`, else the
-    `find_last_active_deployment`. Raise Refusal `not_found` if the deployment does not exist or the identity may not see it: the
-    two cases look the same. Raise `ambiguous` if it is not clear which one is meant. With `to`, the path of a behavior,
-    raise `not_authorized` if somebody shares the deployment with the identity, and that does not include this path.
+    `find_last_active_deployment`. Raise Refusal `not_found` if the deployment does not exist or the identity may not
+    see it: the two cases look the same. Raise `ambiguous` if it is not clear which one is meant. With `to`, the path
+    of a behavior, raise `not_authorized` if somebody shares the deployment with the identity, and that does not
+    include this path.
     """
     deployment = _find_deployment(identity, key)
     if deployment is None:

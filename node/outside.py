@@ -34,7 +34,10 @@ class HardwareProbe(Protocol):
         """Return what all programs use now, in the form of `node.machine.rules.hardware.MachineUsage.document()`."""
 
     def benchmark(self, budget_s: float) -> dict[str, Figure]:
-        """Measure the machine within the time; return figures by name (`node.capability.rules.benchmark.FIGURE_LABELS`)."""
+        """Measure the machine within the time.
+
+        Return figures by name (`node.capability.rules.benchmark.FIGURE_LABELS`).
+        """
 
     def interfaces(self) -> list[Interface]:
         """Return the machine's network interfaces that are up: name, ip (a list), mac_address."""
@@ -88,8 +91,8 @@ class Libp2pNetwork(Protocol):
 
 @dataclass
 class ExternalInterfaces:
-    """The registered interfaces. `transports` are by the result of `node.peers.rules.multiaddr.get_transport_name` for an
-    address."""
+    """The registered interfaces. `transports` are by the result of `node.peers.rules.multiaddr.get_transport_name`
+    for an address."""
 
     probe: HardwareProbe | None = None
     transports: dict[str, Transport] = field(default_factory=dict)

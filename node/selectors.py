@@ -39,7 +39,8 @@ from node.workers.rules import is_local_node
 def host_node() -> Node:
     """Return the node whose key is the site's: the first one, made by `./dms up`.
 
-    It stays the site's identity when its machine is gone. `node.hosts.selectors.get_leader_node` is the machine that acts.
+    It stays the site's identity when its machine is gone. `node.hosts.selectors.get_leader_node` is the machine that
+    acts.
     """
     node = _find_first_node()
     if node is None:

@@ -52,7 +52,7 @@ class OrganisationEntry(TypedDict):
 
 
 def list_team_ids(identity: Identity) -> tuple[int, ...]:
-    """Return the ids of the identity's teams, read once per request (see `capabilities.services.enable_rights_cache`)."""
+    """Return the identity's team ids, read once per request (see `capabilities.services.enable_rights_cache`)."""
     ids: tuple[int, ...] | None = identity.__dict__.get("_teams")
     if ids is None:
         memberships = TeamMembership.objects.filter(identity_id=identity.pk).order_by("team_id")
@@ -131,7 +131,10 @@ def require_membership_level(identity: Identity, organisation: Organisation, *le
             "not_authorized",
             f"{identity} may not change {organisation}: only an {levels_text} of it may",
             status=403,
-            hint=f"ask one of: {', '.join(_list_member_names(organisation, accepted_levels)) or 'an administrator of this node'}",
+            hint=(
+                "ask one of: "
+                f"{', '.join(_list_member_names(organisation, accepted_levels)) or 'an administrator of this node'}"
+            ),
         )
 
 

@@ -1,6 +1,7 @@
 """Revocations: verified, stored, and listed in the order of their arrival.
 
-Other packages register a function that gets each new revocation (`add_revocation_listener`), because this one knows no peers.
+Other packages register a function that gets each new revocation (`add_revocation_listener`), because this one knows
+no peers.
 
 Anybody can create keys and sign revocations of tokens that never existed. So the number of revocations from other sites
 is limited: each issuer that is known here has a limit of its own, and those of unknown issuers count towards the limit

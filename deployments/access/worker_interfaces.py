@@ -141,7 +141,10 @@ class TerminalSource(Protocol):
     """Runs commands inside running allocations on any node, and works on files there and in volumes."""
 
     def open(self, allocation_id: str, command: ExecCommand) -> Terminal:
-        """Run `command` inside the allocation's current attempt; raise `OpenFailedError` with the reason if that fails."""
+        """Run `command` inside the allocation's current attempt.
+
+        Raise `OpenFailedError` with the reason if that fails.
+        """
 
     def open_volume(self, volume_id: int, command: ExecCommand) -> Terminal:
         """Work on the files of a volume; raise `OpenFailedError` with the reason if that fails."""

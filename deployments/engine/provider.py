@@ -1,6 +1,7 @@
 """A provider takes what an orchestrator wants of it as the wishes of its job, and reconciles that like any deployment.
 
-Releases since 0.3 send the whole wanted part (`accept_part_request`). Earlier ones commit and start a part in two messages.
+Releases since 0.3 send the whole wanted part (`accept_part_request`). Earlier ones commit and start a part in two
+messages.
 """
 
 from __future__ import annotations

@@ -83,7 +83,8 @@ WAKING_RULES: Final[tuple[EngineRule, ...]] = (
 # A provider places nothing, and gets the wishes for its instances from the orchestrator.
 PROVIDER_RULES: Final[tuple[EngineRule, ...]] = (
     losses.write_off_lost_instances,
-    termination.end_disallowed_instances,  # It ends what it may no longer run, so that the orchestrator places it again.
+    # It ends what it may no longer run, so that the orchestrator places it again.
+    termination.end_disallowed_instances,
     termination.fail_launch,
     startup.resume_ended_instances,
     startup.start_local_instances,
@@ -91,7 +92,8 @@ PROVIDER_RULES: Final[tuple[EngineRule, ...]] = (
 # The rules at both, once the deployment is to stop.
 STOPPING_RULES: Final[tuple[EngineRule, ...]] = (
     updates.cancel_update_on_stop,
-    termination.stop_all_instances,  # Its owner, a drain with `--stop`, a limit or a failure ends the whole deployment. Nothing moves.
+    # Its owner, a drain with `--stop`, a limit or a failure ends the whole deployment. Nothing moves.
+    termination.stop_all_instances,
     termination.write_off_unreachable,  # It does not wait for a node that is lost, or for long for a site.
 )
 # These rules also see the spare instances of standbys.

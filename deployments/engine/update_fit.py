@@ -37,7 +37,8 @@ from node.machine.services.ledger import NOBODY_AHEAD
 class UpdateFit:
     """The winning bid for each ensemble node on which something starts, or the `reasons` why they do not fit.
 
-    `gaps` says for running allocations why they would end before their successors start, beyond `DesiredAllocation.gap`.
+    `gaps` says for running allocations why they would end before their successors start, beyond
+    `DesiredAllocation.gap`.
     `consent` has the sites with which it would fit, once the owner accepts them.
     """
 

@@ -79,7 +79,10 @@ class LendingPause(Recorded):
     def describe(self, machine: str, now: datetime) -> str:
         """Return the reason and the end, for guests."""
         if self.gpu:
-            return f"the owner of {machine} uses its GPU; guests return {format_time_span(NUMBERS.gpu_reclaim_quiet_s)} after that"
+            return (
+                f"the owner of {machine} uses its GPU; "
+                f"guests return {format_time_span(NUMBERS.gpu_reclaim_quiet_s)} after that"
+            )
         end = f" until {format_local_time(self.until, now)}" if self.until else ""
         if self.evicts:
             return f"the owner of {machine} has taken it back{end or ' until further notice'}"

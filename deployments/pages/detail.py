@@ -75,7 +75,8 @@ class WebPage:
 class DeploymentPage:
     """The data on the pages of one deployment. A page reads only the parts that it shows.
 
-    `query` is the query: `event` limits the timeline to one kind, and the rest selects the bids, as in `load_bid_round_page`.
+    `query` is the query: `event` limits the timeline to one kind, and the rest selects the bids, as in
+    `load_bid_round_page`.
     """
 
     def __init__(self, deployment: Deployment, query: Mapping[str, str] | None = None) -> None:

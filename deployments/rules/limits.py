@@ -58,7 +58,10 @@ def choose_overusers_to_stop(
 
 
 def describe_overuse_stop(all_together: str, used: int, reserved: int) -> str:
-    """Return the sentence for one that `choose_overusers_to_stop` names. `all_together`: the predicate of all workloads."""
+    """Return the sentence for one that `choose_overusers_to_stop` names.
+
+    `all_together`: the predicate of all workloads.
+    """
     return (
         f"all workloads together {all_together} that the node offers, and this one was furthest over its "
         f"{format_byte_size(reserved)}: {format_byte_size(used)}"

@@ -1,7 +1,8 @@
 """Budget, quota, consent, price limit and allowances, for all work that begins, grows or changes its site.
 
 The gate has two moments. `ask` has the questions that a person can answer. It plans, which may wait for other sites, so
-it comes before the transaction. `require_admission` decides in the transaction that stores the wish, and again in that of a commit.
+it comes before the transaction. `require_admission` decides in the transaction that stores the wish, and again in
+that of a commit.
 """
 
 from __future__ import annotations
@@ -191,8 +192,8 @@ def require_price_approval(
 ) -> None:
     """Raise Refusal if the price is above a limit. Who asks can agree to more than their own, but not the owner's.
 
-    Without a limit nothing is planned, so the programs of such people need not know the member `Agreed`. `compute_quote`
-    takes the place of the plan for a caller that knows better.
+    Without a limit nothing is planned, so the programs of such people need not know the member `Agreed`.
+    `compute_quote` takes the place of the plan for a caller that knows better.
     """
     requester_limit = None if agreed else find_price_limit(requester)
     owner_limit = None if requester.pk == work.owner.pk else find_price_limit(work.owner)

@@ -261,5 +261,5 @@ def record_version_notices(
 
 
 def describe_ineffective_fields(parsed: EnsembleParseResult) -> list[str]:
-    """Return a sentence for each member that has no effect; `deployments/spec/ensemble/unsupported_fields.py` lists them."""
+    """Return a sentence for each field that has no effect; `spec/ensemble/unsupported_fields.py` lists them."""
     return [f"{problem.path}: {problem.message}" for problem in parsed.effects.idle]

@@ -57,8 +57,8 @@ def create_user(
 def build_unsaved_user(name: str, password: str | None = None) -> User:
     """Return an account that is not saved yet; raise Refusal for a bad name or password.
 
-    This is separate from `save_new_user` because hashing a password takes long and may have to wait, which must not happen
-    inside a transaction.
+    This is separate from `save_new_user` because hashing a password takes long and may have to wait, which must not
+    happen inside a transaction.
     """
     user = User(username=name)
     if password is None:

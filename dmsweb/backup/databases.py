@@ -82,7 +82,8 @@ def require_compatible_backup(manifest: BackupManifest) -> None:
         other = manifest.get("version") or "unknown"
         raise Refusal(
             "backup_newer",
-            f"the backup is from the later release {other}: release {get_release_version()} does not know its migration "
+            f"the backup is from the later release {other}: "
+            f"release {get_release_version()} does not know its migration "
             f"{newer[0]}",
             hint=f"restore it with release {other} or later",
         )

@@ -63,7 +63,10 @@ def verify_backups(report: Callable[[str], None]) -> tuple[str, list[str]]:
         else f"{verified} of {format_count(len(volumes), 'volume')}"
     )
     read = "all" if parts == 1 else f"part {part} of {parts}"
-    summary = f"restored and compared the site and {volumes_text} ({format_byte_size(total)}); read {read} of the repository"
+    summary = (
+        f"restored and compared the site and {volumes_text} "
+        f"({format_byte_size(total)}); read {read} of the repository"
+    )
     return summary + (f"; it had {format_count(len(problems), 'fault')}" if problems else ""), problems
 
 

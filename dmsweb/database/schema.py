@@ -63,7 +63,8 @@ def require_known_migrations() -> None:
         f"the database was migrated by {other or 'a later release'}: "
         f"release {get_release_version()} does not know its migration {newer[0]}",
         status=503,
-        hint=f"start the site with {other or 'that release'} or a later one; to go back to release {get_release_version()}, "
+        hint=f"start the site with {other or 'that release'} or a later one; "
+        f"to go back to release {get_release_version()}, "
         f"restore a backup that this release made: {DMS} restore FILE --force",
     )
 
@@ -78,7 +79,8 @@ def build_other_release_refusal() -> Refusal:
     """Return the refusal to migrate a database whose site runs, and would break with the change."""
     return Refusal(
         "other_release_runs",
-        f"the site runs {_describe_recorded_release() or 'an earlier release'}, and this command of release {get_release_version()} "
+        f"the site runs {_describe_recorded_release() or 'an earlier release'}, "
+        f"and this command of release {get_release_version()} "
         "would migrate its database; nothing was changed",
         status=409,
         hint=f"upgrade the site first: {DMS} down, then {DMS} up --detach or {MANAGE} migrate "

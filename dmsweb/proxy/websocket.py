@@ -49,7 +49,10 @@ class ServiceSocket(ClientConnection):
 async def proxy_websocket(
     connector: ReplicaConnector, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
 ) -> None:
-    """Open a WebSocket to the service and pass messages on until either side closes. Raises OpenFailedError before that."""
+    """Open a WebSocket to the service and pass messages on until either side closes.
+
+    Raises OpenFailedError before that.
+    """
     client = ProxyClient(receive)
     service = await _perform_handshakes(connector, scope, headers, client, send)
     if service is None:

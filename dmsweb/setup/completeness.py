@@ -115,7 +115,7 @@ def _find_node_name(peer_id: str) -> str | None:
 
 
 def _is_original_home_running() -> bool:
-    """Say whether a process with the same key file in another folder uses the database (`record.build_client_name_option`)."""
+    """Say whether a process with this key file in another folder uses the database (`build_client_name_option`)."""
     ours = str(connection.settings_dict["OPTIONS"].get("fallback_application_name", ""))
     key, _, folder = ours.rpartition(" ")
     with connection.cursor() as cursor:

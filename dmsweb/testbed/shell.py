@@ -29,7 +29,8 @@ def run_program(
         output_lines = (completed.stderr or completed.stdout).strip().splitlines()
         raise Refusal(
             "testbed_failed",
-            f"{display_name or ' '.join(command)}: {'; '.join(output_lines[-3:]) or f'exit code {completed.returncode}'}",
+            f"{display_name or ' '.join(command)}: "
+            f"{'; '.join(output_lines[-3:]) or f'exit code {completed.returncode}'}",
             status=500,
         )
     return completed.stdout

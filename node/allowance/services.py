@@ -51,7 +51,7 @@ def load_allowance_names(node: Node, requester: Identity) -> frozenset[str]:
 
 
 def list_visible_allowances(node: Node, requester: Identity, *, every: bool) -> QuerySet[Allowance]:
-    """Return the allowances of a node with the people and teams that they name: all, or those that apply to `requester`."""
+    """Return a node's allowances with the people and teams they name: all, or those that apply to `requester`."""
     rows = (
         Allowance.objects.filter(node=node)
         if every

@@ -56,7 +56,7 @@ class WaysLeft(Message):
 def list_remaining_access_routes(
     who: str, removed_paths: Sequence[str], kept: Sequence[str] = ()
 ) -> list[Way]:
-    """Return the ways by which `who` may still invoke something below the paths `removed_paths`, except below `kept`."""
+    """Return the ways by which `who` may still invoke something below `removed_paths`, except below `kept`."""
     context, now_ns = get_site_context(), time.time_ns()
     if (
         who == context.did

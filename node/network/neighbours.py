@@ -30,7 +30,7 @@ UNREACHED_PROBE_INTERVAL_S: Final = 14_400.0
 
 @dataclass(frozen=True, slots=True)
 class MemberPredicates:
-    """The questions of `NeighbourView` about a member: whether it is there, and whether a message can be sent to it now.
+    """The questions of `NeighbourView` about a member: whether it is there, and whether it can get a message now.
 
     `kept` returns the members with which this node always keeps in touch.
     """

@@ -25,8 +25,8 @@ class LocalHealth:
         self.score = max(0, self.score - 1)
 
     def record_unanswered_probe(self, relay_count: int, nack_count: int) -> None:
-        """Note that a probe was not answered. `relay_count` others probed for this node; `nack_count` of them reported no answer
-        either.
+        """Note that a probe was not answered. `relay_count` others probed for this node; `nack_count` of them
+        reported no answer either.
 
         A report in time shows that this node's own connection works, even if others are silent: in a network that was
         cut in two, others are silent as well. Without any report, the fault is probably here.

@@ -1,7 +1,8 @@
 """Live updates of open pages: one small message for each changed object.
 
 Pages subscribe to groups (`deployment.<id>`, `node.<id>`, `identity.<pk>`) and fetch what changed. A lost message
-only delays the page. Services call `publish_live_update()` inside their transaction; the message is sent after the commit.
+only delays the page. Services call `publish_live_update()` inside their transaction; the message is sent after the
+commit.
 
 In each process, one daemon thread owns an event loop and publishes to the channel layer. A call from synchronous code
 would make a new loop each time, at forty times the cost. A group gets at most `NUMBERS.live_updates_per_s` messages a

@@ -74,7 +74,10 @@ def invoke_as_rest_caller(
 
 @dataclass(frozen=True, slots=True)
 class BehaviorAction:
-    """The behavior of a verb. One that chooses among behaviors (`Verbs.list_behavior_calls`) has `others` and a `body` of its own."""
+    """The behavior of a verb.
+
+    One that chooses among behaviors (`Verbs.list_behavior_calls`) has `others` and a `body` of its own.
+    """
 
     path: str
     others: tuple[str, ...] = ()

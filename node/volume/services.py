@@ -160,7 +160,10 @@ def _announce_capacity_change(row: Volume) -> None:
 
 
 def rename_volume_row(row: Volume, name: str) -> None:
-    """Make a volume on a lost node a named one that nothing mounts. `rename_pending_volume_folders` renames its folder."""
+    """Make a volume on a lost node a named one that nothing mounts.
+
+    `rename_pending_volume_folders` renames its folder.
+    """
     Volume.objects.filter(pk=row.pk).update(
         name=name,
         renamed_from=row.renamed_from or row.name,

@@ -19,7 +19,7 @@ class CommandTimeoutError(Exception):
 
 
 def wait_for_command(terminal: Terminal, *, timeout_s: float, max_bytes: int) -> tuple[int, bytes]:
-    """Return the exit code and the output of a command that has just been started; CommandTimeoutError after `timeout_s`.
+    """Return the exit code and output of a command that has just started; CommandTimeoutError after `timeout_s`.
 
     The output is the first `max_bytes` of both streams together. The rest is read and dropped, because a full pipe
     would block the command. In every case, all processes of the command's session are ended.

@@ -89,7 +89,8 @@ class WorkOrder:
     network_of: str = ""
     attempt: int
     node_did: str
-    # For a job of another site, the site's DID with the key of its person: see `node.volume.person_keys.build_keeper_id`.
+    # For a job of another site, the site's DID with the key of its person: see
+    # `node.volume.person_keys.build_keeper_id`.
     owner_did: str
     type: str
     # The executor that lists and watches the execution: two of them use the same engine.

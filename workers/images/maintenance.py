@@ -319,7 +319,10 @@ def describe_image_space_problem(node: Node, owner_id: int | None, min_bytes: in
     if free is None or min_bytes <= free[0].free.disk_bytes:
         return ""
     free_text = format_byte_size(free[0].free.disk_bytes)
-    return f"it has more than {format_byte_size(min_bytes)}, and the node has {free_text} left of what it offers; {describe_disk_usage(node)}"
+    return (
+        f"it has more than {format_byte_size(min_bytes)}, "
+        f"and the node has {free_text} left of what it offers; {describe_disk_usage(node)}"
+    )
 
 
 def describe_disk_usage(node: Node) -> str:

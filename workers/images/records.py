@@ -1,7 +1,7 @@
 """The records of the images that this site has pulled. It never deletes others.
 
-The record of an image lies beside the files that say who may use it (`access.ImageAccessStore`). Its time is that of the image's
-last use.
+The record of an image lies beside the files that say who may use it (`access.ImageAccessStore`). Its time is that of
+the image's last use.
 """
 
 from __future__ import annotations

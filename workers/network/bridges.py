@@ -1,4 +1,6 @@
-"""Gives each deployment its usual network, a private bridge. `names.deployment_bridges` adds those that an ensemble names.
+"""Gives each deployment its usual network, a private bridge.
+
+`names.deployment_bridges` adds those that an ensemble names.
 
 An engine needs a tenth of a second to create or remove a network, and handles one at a time. A node therefore passes
 the empty network of an ended deployment on to the next one. The name and the labels of a network cannot change, so its

@@ -231,7 +231,10 @@ def _fetch(allocation: Allocation, source: RemoteResultsSource) -> None:
         _give_up(folder, source, info)
         return
     if info.size > NUMBERS.results_max_bytes + BUNDLE_CHUNK_BYTES:
-        message = f"they have {format_byte_size(info.size)}, and this site takes {format_byte_size(NUMBERS.results_max_bytes)}"
+        message = (
+            f"they have {format_byte_size(info.size)}, "
+            f"and this site takes {format_byte_size(NUMBERS.results_max_bytes)}"
+        )
         _give_up(folder, source, info, message, *map(describe_retained_path, filter(None, info.places)))
         return
     part = folder / f".results-{int(info.version)}"

@@ -88,7 +88,10 @@ class Channel:
         self.send(json.dumps(fields))
 
     def recv(self, timeout: float | None = None) -> bytes | str:
-        """Return the next message. Raise ChannelClosedError after the last one, and TimeoutError if none comes in time."""
+        """Return the next message.
+
+        Raise ChannelClosedError after the last one, and TimeoutError if none comes in time.
+        """
         deadline = time.monotonic() + (math.inf if timeout is None else timeout)
         while not self._closed:
             raise_if_stopping()

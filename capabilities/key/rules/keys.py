@@ -233,7 +233,10 @@ class PrivateKey:
         return encode_dss_signature(r, min(s, wallet_signatures.ORDER - s))
 
     def seed(self) -> bytes:
-        """Return the seed of an Ed25519 key, 32 bytes as secret as the key itself. Raises InvalidKeyError for other types."""
+        """Return the seed of an Ed25519 key, 32 bytes as secret as the key itself.
+
+        Raises InvalidKeyError for other types.
+        """
         if not isinstance(self._secret, bytes):
             raise InvalidKeyError(f"a {self.type.name} key has no seed", "Use an Ed25519 key.")
         return self._secret[:32]
@@ -246,7 +249,10 @@ class PrivateKey:
 
     @classmethod
     def unmarshal(cls, framed: bytes) -> Self:
-        """Return the key in libp2p's protobuf. Raises InvalidKeyError if it holds none, or if its halves do not match."""
+        """Return the key in libp2p's protobuf.
+
+        Raises InvalidKeyError if it holds none, or if its halves do not match.
+        """
         kind, data = _decode_protobuf(framed)
         if kind is not KeyType.Ed25519:
             return cls(kind, data)

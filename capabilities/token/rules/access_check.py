@@ -128,7 +128,7 @@ def list_access_routes(
     *,
     kept: Sequence[str] = (),
 ) -> list[AccessRoute]:
-    """Return everything that by itself lets `subject` invoke a path below one of `below`, and not below one of `kept`."""
+    """Return everything that by itself lets `subject` invoke a path below one of `below`, and below none of `kept`."""
     # A chain allows the narrowest of its paths, so it is enough to try the paths that the tokens name.
     written = (path for token in (*held, *sent, *context.anchors.require) for path in token.capabilities)
     candidate_paths = [
@@ -217,7 +217,10 @@ def iter_usable_delegations(
     now_ns: int,
     problems: list[str],
 ) -> Iterator[Token]:
-    """Yield the delegations in `sent` that let `subject` invoke `capability` at `audience`. Add the faults of others to `problems`."""
+    """Yield the delegations in `sent` that let `subject` invoke `capability` at `audience`.
+
+    Add the faults of others to `problems`.
+    """
     for delegation in sent:
         if delegation.subject != subject or delegation.audience not in ("", audience):
             continue
@@ -251,7 +254,10 @@ def _build_unsigned_invocation(
 
 
 def _exclude_subject_anchors(context: CapabilityContext, subject: str) -> CapabilityContext:
-    """Return the context without the anchors that name `subject`. With them, every token of `subject` would seem to count."""
+    """Return the context without the anchors that name `subject`.
+
+    With them, every token of `subject` would seem to count.
+    """
     require = (anchor for anchor in context.anchors.require if anchor.subject != subject)
     reduced_context = CapabilityContext(context.did, ended=context.ended)
     reduced_context.anchors = replace(

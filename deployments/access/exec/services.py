@@ -106,7 +106,10 @@ def _format_timeline_entry(command: ExecCommand, owner: Identity, allocation: Al
     if command.attach:
         return f"input by {owner} for {allocation}"
     if command.files:
-        return f"files by {owner} in {allocation}: {describe_file_action(command.files, format_command_line(command.argv[:1]))}"
+        return (
+            f"files by {owner} in {allocation}: "
+            f"{describe_file_action(command.files, format_command_line(command.argv[:1]))}"
+        )
     return f"exec by {owner} in {allocation}: {format_command_line(mask_env_values(command.argv))}"
 
 

@@ -151,8 +151,8 @@ def find_tail_position(
 ) -> tuple[int, int, int] | None:
     """Return the position before the last `count` lines of a log, or None if its lines have no times.
 
-    The position is a time, and the bytes of stdout and stderr since then; time 0 is the beginning of the log. `read_tail`
-    returns so many lines from the end.
+    The position is a time, and the bytes of stdout and stderr since then; time 0 is the beginning of the log.
+    `read_tail` returns so many lines from the end.
     """
     requested = count + TAIL_MORE
     while True:

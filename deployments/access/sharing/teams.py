@@ -114,7 +114,10 @@ def set_deployment_team(
     level: Level = Level.MANAGE,
     notify_members: bool = True,
 ) -> None:
-    """Share the deployment with a team instead of the previous one, or with no team. `notify_members`: its members hear of it."""
+    """Share the deployment with a team instead of the previous one, or with no team.
+
+    `notify_members`: its members hear of it.
+    """
     require_deployment_owner(deployment, actor)
     with transaction.atomic():
         # Announce before the change as well, to update the pages of the previous team's members.

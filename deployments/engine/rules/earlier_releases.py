@@ -1,4 +1,6 @@
-"""The rules that treat sites of releases before 0.3 differently. `DeploymentFacts.is_prepared` and `engine/update_fit.py` do so, too.
+"""The rules that treat sites of releases before 0.3 differently.
+
+`DeploymentFacts.is_prepared` and `engine/update_fit.py` do so, too.
 
 Such a site cannot change a part: it commits, starts, leases and stops all of it at once, and prepares nothing. As an
 orchestrator it expects the same of its provider. docs/upgrade.md calls these parts and jobs *whole*.

@@ -168,7 +168,10 @@ def start_volume_transfers(deployment: Deployment, update: models.Update) -> Non
         for volume, node in wanted:
             if (volume.pk, node.pk) not in transfers:
                 start_transfer(volume, node, update=update, replace=back)
-                text = f"copying the volume {format_volume_label(volume)} ({format_byte_size(volume.used_bytes)}) to {node.name}"
+                text = (
+                    f"copying the volume {format_volume_label(volume)} "
+                    f"({format_byte_size(volume.used_bytes)}) to {node.name}"
+                )
                 record_timeline_event(deployment, EventKind.UPDATE, text)
 
 
@@ -233,7 +236,10 @@ def delete_surplus_volumes(deployment: Deployment, update: models.Update) -> Non
             elif update.state == UpdateState.DONE:
                 reassign_backups(source, copy)
                 delete_transfer_source(transfer)
-                sizes = f"{format_byte_size(transfer.sent_bytes)} sent, {format_byte_size(transfer.final_bytes)} in the pause"
+                sizes = (
+                    f"{format_byte_size(transfer.sent_bytes)} sent, "
+                    f"{format_byte_size(transfer.final_bytes)} in the pause"
+                )
                 record_timeline_event(
                     deployment,
                     EventKind.UPDATE,

@@ -48,7 +48,10 @@ def notify_of_runtime_limits(now: datetime) -> None:
                 Kind.NEARLY_USED,
                 key=f"time:{deployment_id}:{deployment.running_at}",
                 title=f"{deployment.name} has nearly used its time",
-                text=f"{subject} is stopped in {format_time_span(left_s)}, when it has run for {format_time_span(limit_s)}.",
+                text=(
+                    f"{subject} is stopped in {format_time_span(left_s)}, "
+                    f"when it has run for {format_time_span(limit_s)}."
+                ),
                 path=build_deployment_path(deployment_id),
             )
 

@@ -64,7 +64,10 @@ def collect_dependency_conditions(ensemble: Ensemble, spec: AllocationSpec) -> d
 def build_one_off_ensemble(
     ensemble: Ensemble, spec: AllocationSpec, command: OneOffCommand, *, parent_id: str, peer: str
 ) -> Ensemble:
-    """Return the ensemble of a one-off in the networks of the deployment `parent_id`, on the node `peer`. Each may be ""."""
+    """Return the ensemble of a one-off in the networks of the deployment `parent_id`, on the node `peer`.
+
+    Each may be "".
+    """
     name = f"{spec.service[:_NAME_LENGTH]}-run"
     task = AllocationSpec(
         name=name,

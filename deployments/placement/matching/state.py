@@ -75,7 +75,10 @@ class PartialPlacement:
         self._edge_cache: dict[tuple[str, str, float, float], bool] = {}
 
     def _get_free_capacity(self, provider: str) -> list[float] | None:
-        """Return what `provider` has left of each unit, None if it has no limits. Most providers are never asked for."""
+        """Return what `provider` has left of each unit, None if it has no limits.
+
+        Most providers are never asked for.
+        """
         if provider not in self._free:
             capacity = self.problem.capacity.get(provider)
             # A unit that the provider does not state has no limit.

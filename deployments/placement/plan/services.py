@@ -358,7 +358,9 @@ def plan_placement(
     team: Team | None = None,
     send: BidRequestSender = send_bid_request,
 ) -> PlacementPlan:
-    """Return the plan for an ensemble; raise Refusal only if the ensemble is invalid. `own_site`: see `collect_preview_bids`.
+    """Return the plan for an ensemble.
+
+    Raise Refusal only if the ensemble is invalid. `own_site`: see `collect_preview_bids`.
 
     The plan uses the same code and the same ledger as bids, so a deployment with this `name` gets the same result.
     `replace_same`: it would replace the owner's deployments of that name, whose room then counts as its own.
@@ -531,7 +533,10 @@ def _list_storage_warnings(providers: Mapping[str, Node], priced: Sequence[Price
 
 
 def _build_standby_warning(spec: NodeSpec, bid_count: int) -> Problem:
-    text = f"{spec.name} would have {bid_count} of {format_count(spec.redundancy, 'standby')}, as no further machine bids"
+    text = (
+        f"{spec.name} would have {bid_count} of {format_count(spec.redundancy, 'standby')}, "
+        "as no further machine bids"
+    )
     return Problem(f"nodes.{spec.name}.redundancy", 0, 0, text, "it runs all the same, and keeps asking")
 
 

@@ -192,7 +192,8 @@ def list_exceeded_limits(
         reasons.append(
             Reason(
                 check=f"quota.{kind.noun.lower()}",
-                message=f"quota of {kind.noun}: {kind.format_amount(have)} used{where}, {kind.format_amount(more)} wanted, "
+                message=f"quota of {kind.noun}: {kind.format_amount(have)} used{where}, "
+                f"{kind.format_amount(more)} wanted, "
                 f"{kind.format_amount(limit)} allowed",
                 path=kind.field,
                 needed=kind.format_amount(more),

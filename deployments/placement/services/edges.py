@@ -128,7 +128,7 @@ def _group_by_site(nodes: Sequence[Node]) -> list[list[Node]]:
 def _pair_nodes_at_rank(
     ensemble: Ensemble, sites: Mapping[str, Sequence[Sequence[Node]]], rank: int, light: Links
 ) -> tuple[dict[Pair, tuple[Node, Node]], set[Pair]]:
-    """Return the same for only the sites at position `rank`: their nodes paired with those of the sites up to `rank`."""
+    """Return the same for the sites at position `rank`: their nodes paired with those of the sites up to `rank`."""
     nodes: dict[Pair, tuple[Node, Node]] = {}
     bandwidth_pairs: set[Pair] = set()
     for edge in list_constrained_edges(ensemble):

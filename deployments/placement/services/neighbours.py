@@ -185,7 +185,7 @@ class Neighbours:
     def predict_blockers(
         self, new: Sequence[PlacedInstance], free: Mapping[str, int]
     ) -> list[tuple[list[str], str]]:
-        """Return `list_blockers` for new instances of one machine, whose bid says what is `free` without the outdated."""
+        """Return `list_blockers` for a machine's new instances, whose bid says what is `free` without the outdated."""
         items = [self.build_ledger_item(instance) for instance in new]
         old = {
             instance.key: instance.row.resources

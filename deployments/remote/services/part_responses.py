@@ -1,7 +1,7 @@
 """Takes the answers to an orchestrator's messages about a part.
 
-A worker claims a part, sends the message that is due (`part_requests.find_due_part_message`) and stores the answer as facts. Every
-message may be sent twice.
+A worker claims a part, sends the message that is due (`part_requests.find_due_part_message`) and stores the answer as
+facts. Every message may be sent twice.
 """
 
 from __future__ import annotations

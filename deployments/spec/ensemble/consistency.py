@@ -348,7 +348,8 @@ def _check_dependencies(
                 report.error(
                     path,
                     mark,
-                    f"{name} is on node {node_by_allocation[name]}, but {other}, which it depends on, on {node_by_allocation[other]}",
+                    f"{name} is on node {node_by_allocation[name]}, but {other}, "
+                    f"which it depends on, on {node_by_allocation[other]}",
                     f"put both on the same node{across}",
                 )
             elif spec.wait_for.get(other) == COMPLETED != ensemble.allocations[other].ready_when:

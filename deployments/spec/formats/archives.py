@@ -222,7 +222,10 @@ def extract_subarchive(archive: io.BufferedReader, path: bytes, top: bytes) -> I
 
 
 def sanitize_archive(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the harmless entries of an archive that comes in chunks, and read it to its end. Raise InvalidArchiveError."""
+    """Yield the harmless entries of an archive that comes in chunks, and read it to its end.
+
+    Raise InvalidArchiveError.
+    """
     with open_chunk_stream(chunks) as archive:
         yield from coalesce_chunks(ArchiveFilter().filter_entries(archive))
         while archive.read(BUFFER_BYTES):
@@ -233,7 +236,10 @@ def sanitize_archive(chunks: Iterable[bytes]) -> Iterator[bytes]:
 def select_archive_entries(
     archive: io.BufferedReader, is_wanted: Callable[[TarEntry], bool]
 ) -> Iterator[bytes]:
-    """Yield an archive of the wanted entries as they are, also harmful ones: only for a container. Raise InvalidArchiveError."""
+    """Yield an archive of the wanted entries as they are, also harmful ones: only for a container.
+
+    Raise InvalidArchiveError.
+    """
     while (item := _read_entry(archive)) is not None:
         if wanted := is_wanted(item):
             yield item.head

@@ -25,7 +25,10 @@ FIRST: Final = "container"
 
 
 def load_templates(site_folder: Path) -> dict[str, Template]:
-    """Return the templates by name, but no catalogues. One of the site, below `site_folder`, replaces ours of its name."""
+    """Return the templates by name, but no catalogues.
+
+    One of the site, below `site_folder`, replaces ours of its name.
+    """
     by_name: dict[str, Template] = {}
     for folder in (
         BUILT_IN_FOLDER,

@@ -79,7 +79,10 @@ def add_template_source(site_folder: Path, address: str, by: Identity | None = N
         source = TemplateRepository(name, address.strip(), fetched.commit, *_check_templates(folder))
         if not source.templates:
             reasons = tuple(Reason("template", text) for text in source.wrong)
-            hint = f"a template is a compose file, or NAME.yaml with NAME{FORM_SUFFIX}; name their folder behind #BRANCH:"
+            hint = (
+                f"a template is a compose file, or NAME.yaml with NAME{FORM_SUFFIX}; "
+                "name their folder behind #BRANCH:"
+            )
             raise Refusal("no_templates", f"{address[:200]} has no templates", hint=hint, reasons=reasons)
         if (site_folder / name).exists():
             (site_folder / name).rename(Path(temporary) / "before")

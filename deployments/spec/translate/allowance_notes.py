@@ -28,7 +28,10 @@ def parse_needed_allowance(note: Problem) -> str:
 
 
 def merge_allowance_notes(translation: Translation, granted: Collection[str] = ()) -> Translation:
-    """Return a translation without notes on what is `granted`. The last of the others has the command for all of them."""
+    """Return a translation without notes on what is `granted`.
+
+    The last of the others has the command for all of them.
+    """
     if translation.ensemble is None:
         return translation
     missing = list_missing_allowances(serialize_ensemble(translation.ensemble), granted)

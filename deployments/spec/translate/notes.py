@@ -64,7 +64,8 @@ class Translation:
 class TranslationNotes:
     """Collects notes in the order of their discovery, and counts what the project expands to.
 
-    Every method raises ParserLimitError when a limit of the whole project is exceeded, which ends the translation at once.
+    Every method raises ParserLimitError when a limit of the whole project is exceeded, which ends the translation at
+    once.
     """
 
     errors: list[Problem] = field(default_factory=list)

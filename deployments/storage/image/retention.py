@@ -70,7 +70,10 @@ def record_instance_image(instance: Allocation, wanted: PinnedImage, image: Pinn
 def backfill_instance_images(
     node: Node, images_by_execution: Mapping[str, tuple[str, Collection[str]]]
 ) -> None:
-    """Store the images of instances that an earlier release has started. `images_by_execution` has id and digests by execution."""
+    """Store the images of instances that an earlier release has started.
+
+    `images_by_execution` has id and digests by execution.
+    """
     rows = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING, executor="docker", image="")
     pulled = rows.exclude(spec__execution__params__has_key=BUILD)
     for key, execution_id, name in pulled.values_list("pk", "execution_id", IMAGE_NAME_LOOKUP):

@@ -80,4 +80,7 @@ def describe_backup_age(saved_at: datetime | None, now: datetime) -> str:
     """Return how a sentence names a backup, with its age."""
     if saved_at is None:
         return "a backup that has been deleted since"
-    return f"its backup of {format_recovery_time(saved_at)}, which is {format_time_span((now - saved_at).total_seconds())} old"
+    return (
+        f"its backup of {format_recovery_time(saved_at)}, "
+        f"which is {format_time_span((now - saved_at).total_seconds())} old"
+    )

@@ -1,7 +1,8 @@
 """Half-made copies. Such a copy is a volume with `incoming_at`: it counts as disk, and nothing can mount it.
 
 It is made under its final name, so one change of its row makes it a volume. One that replaces a volume is made beside
-that one, which stays whole until then; `rename_pending_volume_folders` exchanges their folders before anything opens one.
+that one, which stays whole until then; `rename_pending_volume_folders` exchanges their folders before anything opens
+one.
 """
 
 from __future__ import annotations

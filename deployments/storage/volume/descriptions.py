@@ -48,7 +48,7 @@ class VolumeDescription:
 def describe_volumes(
     owner: Identity, ensemble: Ensemble, deployment_name: str = ""
 ) -> list[VolumeDescription]:
-    """Return each volume that the ensemble mounts by name, for the owner's deployment with the name `deployment_name`."""
+    """Return each volume that the ensemble mounts by name, for the owner's deployment `deployment_name`."""
     formerly = {
         volume.src: volume.formerly
         for spec in ensemble.allocations.values()

@@ -145,7 +145,7 @@ def locate_volume_homes(
     key: str = "",
     predecessors: Collection[str] = (),
 ) -> dict[str, VolumeHomes]:
-    """Return the place of each ensemble node of the owner's deployment with the name `deployment_name` and the id `key`."""
+    """Return the place of each ensemble node of the owner's deployment `deployment_name` and the id `key`."""
     mounted = {name: list_mounted_volume_names(ensemble, name) for name in ensemble.nodes}
     wanted = set().union(*mounted.values())
     if not wanted and deployment_name not in _list_unnamed_volume_users(owner):

@@ -107,7 +107,7 @@ def list_unfinished_by_name(owner: Identity, name: str) -> QuerySet[Deployment]:
 def require_single_writer(
     owner: Identity, name: str, ensemble: Ensemble, *, excluded_ids: Collection[str] = ()
 ) -> None:
-    """Raise Refusal if a deployment of the same name, `excluded_ids` these, runs a service that writes to the same volume.
+    """Raise Refusal if a deployment of that name, not in `excluded_ids`, runs a service that writes to that volume.
 
     Two databases on one volume destroy each other's data, and PostgreSQL in containers does not notice the other one.
     """

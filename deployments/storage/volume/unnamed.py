@@ -53,9 +53,9 @@ def claim_unnamed_volumes(
 ) -> dict[str, str]:
     """Return the name of the allocation's volume for each path, and store in its `spec` that it mounts them.
 
-    `create_folder` creates the folder of a name if need be, and returns the name of the owner's folder. Without `inherit`, the
-    allocation brings its files from the engine, and takes no volume that another deployment has left. Raise VolumeBusyError
-    if it has to wait, and Refusal if another deployment has taken its volume meanwhile.
+    `create_folder` creates the folder of a name if need be, and returns the name of the owner's folder. Without
+    `inherit`, the allocation brings its files from the engine, and takes no volume that another deployment has left.
+    Raise VolumeBusyError if it has to wait, and Refusal if another deployment has taken its volume meanwhile.
     """
     if inherit and (other := _find_stopping_predecessor(allocation)):
         raise VolumeBusyError(f"{other} of {other.deployment.name} ({other.deployment_id[:8]}) has ended")

@@ -66,7 +66,10 @@ def get_invitation_by_secret(secret: str) -> PersonInvitation:
 
 
 def get_invitation_by_digest(digest: str) -> PersonInvitation:
-    """Return the invitation with this digest, which a session remembers; raise Refusal as `get_invitation_by_secret` does."""
+    """Return the invitation with this digest, which a session remembers.
+
+    Raise Refusal as `get_invitation_by_secret` does.
+    """
     row = (
         PersonInvitation.objects.filter(digest=digest)
         .select_related("role", "created_by__user", "team__organisation")

@@ -1,9 +1,10 @@
 """Argon2id password hashes, made a few at once in low-priority helper processes.
 
 A hash is expensive by design, and everybody can request one at the login page. Three limits bound the cost: a hash uses
-one lane and therefore one core, only `count_hash_slots()` hashes run at once, and they run in processes of a lower priority, so
-that pages do not wait for them. Threads would not help: a thread that holds Python's lock without a core stops all
-others. Attempts beyond the queue are refused. `gate.py` decides earlier, at a lower cost, which attempts get here.
+one lane and therefore one core, only `count_hash_slots()` hashes run at once, and they run in processes of a lower
+priority, so that pages do not wait for them. Threads would not help: a thread that holds Python's lock without a core
+stops all others. Attempts beyond the queue are refused. `gate.py` decides earlier, at a lower cost, which attempts
+get here.
 """
 
 from __future__ import annotations

@@ -30,7 +30,8 @@ def listing(session: Session) -> None:
         for organisation in response["Organisations"]:
             for name in organisation.get("Asks", ()):
                 out.print_line(
-                    f"{name} asks to join {organisation['Name']}: {DMS} team member {organisation['Name']} {name} member, or --out"
+                    f"{name} asks to join {organisation['Name']}: "
+                    f"{DMS} team member {organisation['Name']} {name} member, or --out"
                 )
         for other in response.get("Open", ()):
             hint = "you have asked to join it" if other["Asked"] else f"{DMS} team join {other['Name']}"

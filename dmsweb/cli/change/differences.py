@@ -64,7 +64,10 @@ def format_change_plan(plan: answers.ChangePlanResponse) -> Iterator[str]:
     if not plan["Fits"]:
         yield "it does not fit now:"
         for reason in plan["Reasons"][:REASONS_SHOWN]:
-            yield f"    {' '.join(filter(None, (reason.get('peer'), reason.get('subject'))))}: {format_reason_sentence(reason)}"
+            yield (
+                f"    {' '.join(filter(None, (reason.get('peer'), reason.get('subject'))))}: "
+                f"{format_reason_sentence(reason)}"
+            )
     elif plan["Changed"]:
         yield "it fits"
         if before != after and base:

@@ -140,7 +140,10 @@ def _align_rows(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def format_reason_line(reason: Any, document_hint: str = "") -> str:
-    """Return one reason of a problem document as one line without repetitions. `document_hint` is the document's own hint."""
+    """Return one reason of a problem document as one line without repetitions.
+
+    `document_hint` is the document's own hint.
+    """
     if not isinstance(reason, Mapping):
         return str(reason)
     text = str(reason.get("message") or "")

@@ -302,8 +302,8 @@ def cli_command(
 ) -> Callable[[Callable[..., Any]], click.Command]:
     """Turn a function whose first argument is the Session into a command, in `group` if one is given.
 
-    With `local_only`, the verb works on this machine's site even if DMS_URL names another, and refuses `--url`. `settings`
-    go to click; `cls` chooses the class of the command.
+    With `local_only`, the verb works on this machine's site even if DMS_URL names another, and refuses `--url`.
+    `settings` go to click; `cls` chooses the class of the command.
     """
     command_class: type[click.Command] = settings.pop("cls", DmsCommand)
 

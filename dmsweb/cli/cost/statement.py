@@ -151,7 +151,8 @@ def _print_statement(out: Output, signed_statement: SignedStatement) -> None:
     out.print_line(f"provider:  {body.provider} {body.provider_name!r}")
     out.print_line(f"requestor: {body.requestor} {body.requestor_name!r}")
     out.print_line(
-        f"due: {format_money_amounts(total.wire() for total in body.totals or ()) or 'nothing'}; {_format_state(signed_statement.standing)}"
+        f"due: {format_money_amounts(total.wire() for total in body.totals or ()) or 'nothing'}; "
+        f"{_format_state(signed_statement.standing)}"
     )
     if paid := signed_statement.find_act(Deed.PAY):
         out.print_line(f"reference, which nobody has checked: {paid.reference!r}")

@@ -107,7 +107,8 @@ def _wait_until_ended(
         if time.monotonic() > started_at + timeout:
             session.show(response, lambda out: None)
             session.output.log(
-                f"{fetch_display_name(session, deployment)} is still {get_state_label(status['Status']).lower()} after {timeout:g} s; "
+                f"{fetch_display_name(session, deployment)} is still "
+                f"{get_state_label(status['Status']).lower()} after {timeout:g} s; "
                 f"the stop continues: {DMS} show {deployment}"
             )
             session.exit(EXIT_TIMED_OUT)

@@ -44,7 +44,10 @@ def format_deployment_state(deployment: answers.Deployment) -> str:
 
 def format_deployment_heading(deployment: answers.DeploymentDetail) -> str:
     """Return the name, the state and the reason of a deployment, with its id below them."""
-    heading = f"{deployment['name']}  {format_deployment_state(deployment)}  {translate_to_ui_terms(deployment['reason'])}"
+    heading = (
+        f"{deployment['name']}  {format_deployment_state(deployment)} "
+        f" {translate_to_ui_terms(deployment['reason'])}"
+    )
     return f"{heading}\n{deployment['id']}"
 
 
@@ -102,7 +105,10 @@ def print_inherited_publications(
 
 
 def _format_publication(key: str, publication: answers.PublicPort) -> str:
-    return f"public: {publication['words']}; {DMS} publish {key[:8]} {publication['allocation']} {publication['port']} --to login ends that"
+    return (
+        f"public: {publication['words']}; {DMS} publish {key[:8]} "
+        f"{publication['allocation']} {publication['port']} --to login ends that"
+    )
 
 
 def format_service_urls(session: Session, rows: Iterable[answers.Allocation]) -> list[str]:

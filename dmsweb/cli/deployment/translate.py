@@ -84,7 +84,8 @@ def _print_translation_report(session: Session, file: str, translation: Translat
         return
     allocations, nodes = len(translation.ensemble.allocations), len(translation.ensemble.nodes)
     session.output.log(
-        f"{file}: translated; allocations: {allocations}, nodes: {nodes}, not carried over: {len(translation.not_carried)}"
+        f"{file}: translated; allocations: {allocations}, nodes: "
+        f"{nodes}, not carried over: {len(translation.not_carried)}"
     )
 
 

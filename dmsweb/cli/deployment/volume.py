@@ -163,7 +163,10 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
 def delete(session: Session, name: str, node: str, owner: str, number: int | None) -> None:
     payload = build_volume_selector(name, number, Owner=owner)
     response = session.call("/dms/node/volume/delete", build_node_request(node, payload))
-    text = f"{name} on {response['Node']} is deleted; {format_mebibytes(response['UsedBytes'])} will be free in a moment"
+    text = (
+        f"{name} on {response['Node']} is deleted; "
+        f"{format_mebibytes(response['UsedBytes'])} will be free in a moment"
+    )
     session.show(response, text)
 
 
@@ -240,7 +243,10 @@ def copy(
 
 
 def _format_copy_progress(item: answers.CopyItem) -> str:
-    return f"{item['State'].replace('_', ' ')}, {format_mebibytes(item['SentBytes'])} sent of {format_mebibytes(item['TotalBytes'])}"
+    return (
+        f"{item['State'].replace('_', ' ')}, "
+        f"{format_mebibytes(item['SentBytes'])} sent of {format_mebibytes(item['TotalBytes'])}"
+    )
 
 
 def wait_for_volume_copy(session: Session, volume_copy: answers.CopyItem) -> answers.CopyItem:

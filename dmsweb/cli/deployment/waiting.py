@@ -135,7 +135,7 @@ def _poll_until_settled(
 def wait_and_report_outcome(
     session: Session, deployment_id: str, timeout: float, extra_fields: dict[str, Any], event_offset: int = 0
 ) -> None:
-    """Wait for the deployment, show how it is or has ended, with `extra_fields` in the document, and exit accordingly."""
+    """Wait for the deployment, show its status, with `extra_fields` in the document, and exit accordingly."""
     try:
         document = wait_for_deployment(session, deployment_id, timeout, event_offset)
     except KeyboardInterrupt:

@@ -89,7 +89,10 @@ class ComposeFiles:
         numbers: Numbers = NUMBERS,
         uploads: Uploads | None = None,
     ) -> Translation:
-        """Return the ensemble, with these `services` whatever their profiles are. See `translate_compose_files` for the rest."""
+        """Return the ensemble, with these `services` whatever their profiles are.
+
+        See `translate_compose_files` for the rest.
+        """
         return translate_compose_files(
             self.files,
             self.folder,

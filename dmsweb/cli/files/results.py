@@ -159,7 +159,8 @@ class ResultsDownloader:
                 return ""
             name = f"{name}.{mark}"
             self._problems.append(
-                f"{format_file_name(arrival.path)} has changed here meanwhile and stays; the result is {format_file_name(name)} beside it"
+                f"{format_file_name(arrival.path)} has changed here meanwhile and stays; "
+                f"the result is {format_file_name(name)} beside it"
             )
         # Another path of the results, or another try, may bring it again.
         self._before.add(_fingerprint_file(name, new))

@@ -175,7 +175,10 @@ def restore(session: Session, name: str, number: int | None, replace: bool, wait
     what = (
         f"{volume_copy['File']} in " if volume_copy["File"] else ""
     ) + f"{volume_copy['Name']} on {volume_copy['Node']}"
-    text = f"{what} is {'' if wait else 'being '}restored from backup {chosen['ID']} of {format_timestamp(chosen['CreatedAt'])}"
+    text = (
+        f"{what} is {'' if wait else 'being '}restored from backup "
+        f"{chosen['ID']} of {format_timestamp(chosen['CreatedAt'])}"
+    )
     more = "" if wait else f"; {DMS} volume copies shows copy {volume_copy['ID']}"
     lacks = f"\nleft out: {volume_copy['LeftOut']}" if volume_copy["LeftOut"] else ""
     session.show(volume_copy, text + more + lacks)

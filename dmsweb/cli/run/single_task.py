@@ -170,7 +170,7 @@ def resolve_env_options(
 
 
 def _escape_secret_references(value: str) -> str:
-    """Return a value of a file or of the environment in which only a secret between `SECRET_DELIMITERS` is written as one."""
+    """Return a file or environment value in which only a secret between `SECRET_DELIMITERS` is written as one."""
     return (
         value.replace("${secret:", "$${secret:")
         .replace(SECRET_DELIMITERS[0], "${")

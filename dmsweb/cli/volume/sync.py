@@ -170,7 +170,10 @@ def sync(
         session.output.log("some files changed while they were read; the same command brings them again")
     document = {"bytes": tally.total_bytes, "sent_bytes": tally.sent_bytes, "deleted": done.deleted}
     deleted = f", {done.deleted:,} deleted" if delete else ""
-    message = f"{target} has the {format_mebibytes(tally.total_bytes)} of {source}; {format_mebibytes(tally.sent_bytes)} sent{deleted}"
+    message = (
+        f"{target} has the {format_mebibytes(tally.total_bytes)} of {source}; "
+        f"{format_mebibytes(tally.sent_bytes)} sent{deleted}"
+    )
     session.show(document | {"left_out": left_out, "broken_links": broken_links}, message)
     session.exit(int(tally.unsteady or bool(left_out)))
 

@@ -1,7 +1,8 @@
 """The process that reads the leader's lease for a supervisor. On a host it also takes and renews that lease.
 
-It sends an `ElectionOutcome` after each look. It may hang on a silent database for as long as it likes, because the supervisor
-watches the deadline. SIGTERM tells it that the leader's processes have ended, and it then releases the lease.
+It sends an `ElectionOutcome` after each look. It may hang on a silent database for as long as it likes, because the
+supervisor watches the deadline. SIGTERM tells it that the leader's processes have ended, and it then releases the
+lease.
 `node.hosts.rules.lease` has the rules.
 """
 

@@ -1,8 +1,8 @@
 """Processes of a site that are forked from one that has loaded its code, so that they start sooner and share memory.
 
-`ForkServerClient` is the supervisor's end, `serve` that of the loaded process. A forked process becomes the supervisor's own
-child. It differs from one started by `python -m` in where its loaded code comes from. Its command line stays
-that of the loaded process, so it gets a name of its own, which `ps -e` and `top` show.
+`ForkServerClient` is the supervisor's end, `serve` that of the loaded process. A forked process becomes the
+supervisor's own child. It differs from one started by `python -m` in where its loaded code comes from. Its command
+line stays that of the loaded process, so it gets a name of its own, which `ps -e` and `top` show.
 """
 
 from __future__ import annotations
@@ -100,7 +100,10 @@ class ForkServerClient:
 
 
 def serve_fork_requests(connection: socket.socket, after_fork: Callable[[], None] = lambda: None) -> None:
-    """Fork as asked until the supervisor closes its end. In a fork, call `after_fork`, become the program, never return."""
+    """Fork as asked until the supervisor closes its end.
+
+    In a fork, call `after_fork`, become the program, never return.
+    """
     if threading.active_count() > 1:
         return  # a fork would have their locks and not them
     gc.collect()

@@ -110,7 +110,10 @@ class Handle:
         if not self._json:
             address = [f'"host":{quote(self.host)}'] if self.host else []
             address += [f'"inbox":{quote(self.inbox)}'] if self.inbox else []
-            text = f'{{"id":{{"pub":"{self.encode_id()}"}},"did":{format_did_json(self.did)},"addr":{{{",".join(address)}}}}}'
+            text = (
+                f'{{"id":{{"pub":"{self.encode_id()}"}},"did":'
+                f'{format_did_json(self.did)},"addr":{{{",".join(address)}}}}}'
+            )
             object.__setattr__(self, "_json", text)
         return self._json
 

@@ -67,7 +67,8 @@ class Mailbox:
             if not self._senders.has_capacity(sender, self._depth):
                 raise Refusal(
                     "mailbox_full",
-                    f"the mailbox is full for this sender: {self._senders.count_held(sender)} of their messages wait, and "
+                    "the mailbox is full for this sender: "
+                    f"{self._senders.count_held(sender)} of their messages wait, and "
                     f"each may use half of what the others leave of {self._depth} (DMS_MAILBOX_DEPTH)",
                     status=503,
                     hint="send it again in a moment; it has not been handled",

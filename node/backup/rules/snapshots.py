@@ -51,7 +51,10 @@ class SnapshotFile:
 
 
 def select_site_snapshot(snapshots: Sequence[ListedSnapshot], id_prefix: str = "") -> ListedSnapshot:
-    """Return the snapshot of a site whose id begins with `id_prefix`, or the newest. Raises Refusal if that is unclear."""
+    """Return the snapshot of a site whose id begins with `id_prefix`, or the newest.
+
+    Raises Refusal if that is unclear.
+    """
     matches = [snapshot for snapshot in snapshots if snapshot.is_site() and snapshot.id.startswith(id_prefix)]
     hint = f"{DMS} restore ADDRESS --list shows the backups, and --snapshot chooses one"
     if not matches:

@@ -82,7 +82,10 @@ def _extract_number(pattern: re.Pattern[str], text: str) -> float:
 
 
 def parse_fio_output(text: str) -> dict[str, Figure]:
-    """Return disk_write, disk_read and disk_latency of the jobs `write`, `read` and `latency`. Raises BenchmarkOutputError."""
+    """Return disk_write, disk_read and disk_latency of the jobs `write`, `read` and `latency`.
+
+    Raises BenchmarkOutputError.
+    """
     try:
         # Warnings may stand before the document.
         document = json.loads(text[text.index("{") :])

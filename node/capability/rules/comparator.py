@@ -1,8 +1,8 @@
 """The capability comparator: one comparison of what a job requires with what a node offers.
 
-Each part is Better, Equal or Worse than required, or None if that is unknown. Limiting parts (`CapacityCriterion`) say whether the
-job fits. The others carry a weight and add up to the rank: the lower, the better the node suits. Weights come from the
-node's preference `prefer` and from the ensemble.
+Each part is Better, Equal or Worse than required, or None if that is unknown. Limiting parts (`CapacityCriterion`)
+say whether the job fits. The others carry a weight and add up to the rank: the lower, the better the node suits.
+Weights come from the node's preference `prefer` and from the ensemble.
 
 A further part is a subclass of `Criterion` with its own weight, and a call of `register`.
 """

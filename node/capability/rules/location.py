@@ -94,7 +94,9 @@ def compute_observer_network(text: str) -> str:
 def find_agreed_address(
     observations: Iterable[AddressObservation], min_observers: int
 ) -> AgreedAddress | None:
-    """Return the address that most observers saw, if there are at least `min_observers` of them. None when two addresses tie.
+    """Return the address that most observers saw, if there are at least `min_observers` of them.
+
+    None when two addresses tie.
 
     Each peer and each network counts once. A site may have an IPv4 and an IPv6 address; the one with more observers
     wins.

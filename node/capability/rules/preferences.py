@@ -103,7 +103,9 @@ class WorkRequestFacts:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """One kind of preference. `read` returns the setting in its final form or raises InvalidSettingError; `judge` gives reasons.
+    """One kind of preference.
+
+    `read` returns the setting in its final form or raises InvalidSettingError; `judge` gives reasons.
 
     `passing`: the policy may accept later what it declines now, so waiting can help.
     """
@@ -156,8 +158,8 @@ def parse_preferences(settings: Mapping[str, object]) -> tuple[dict[str, Any], l
 def compare(
     settings: Mapping[str, object], facts: WorkRequestFacts, *, include_temporary: bool = True
 ) -> list[Reason]:
-    """Return every reason why the node declines a request. Without `include_temporary`: only reasons that waiting cannot
-    remove."""
+    """Return every reason why the node declines a request. Without `include_temporary`: only reasons that waiting
+    cannot remove."""
     reasons: list[Reason] = []
     for name, policy in POLICIES.items():
         if name in settings and (include_temporary or not policy.passing):

@@ -232,7 +232,10 @@ def normalize_pci_address(text: str) -> str:
 
 
 def sum_unified_vram_bytes(wanted: Sequence[Gpu], portions: Sequence[Gpu]) -> int:
-    """Return how much of the machine's memory the demands take by the VRAM of unified GPUs. `portions`: their portions."""
+    """Return how much of the machine's memory the demands take by the VRAM of unified GPUs.
+
+    `portions`: their portions.
+    """
     return sum(
         demand.vram_bytes for demand, portion in zip(wanted, portions, strict=False) if portion.unified
     )

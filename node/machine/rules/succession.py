@@ -155,7 +155,8 @@ class LedgerAccount:
     def list_lendable_keys(self, claimant: Claimant) -> frozenset[str]:
         """Return the outdated lines in whose room new ones may wait.
 
-        Those that lend together do so for everybody. That keeps `compute_peak_resources` quick, whatever another site sends.
+        Those that lend together do so for everybody. That keeps `compute_peak_resources` quick, whatever another site
+        sends.
         """
         keys = frozenset(
             entry.allocation_id for entry in self.list_outdated_entries(claimant) if not entry.lenders

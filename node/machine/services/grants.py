@@ -40,7 +40,10 @@ def write_reservations(
     lines: Sequence[Reservation],
     expires_at: datetime,
 ) -> dict[str, LedgerGrant]:
-    """Add a line for each item to the node's `lines`. Raise ShortageError with every reason; the caller then rolls back."""
+    """Add a line for each item to the node's `lines`.
+
+    Raise ShortageError with every reason; the caller then rolls back.
+    """
     node, account, claimant = pending.node, pending.account, pending.claimant
     reasons: list[Reason] = []
     with _collect_refusal_reasons(reasons):

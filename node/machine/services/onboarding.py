@@ -59,8 +59,8 @@ def onboard(
 ) -> Resources:
     """Onboard a part of the machine, or change that part. Raise Refusal with every broken limit.
 
-    `resources`, `gpus`: see `node.machine.rules.onboarding.parse_onboarding_offer`. The offer must cover what is promised
-    already.
+    `resources`, `gpus`: see `node.machine.rules.onboarding.parse_onboarding_offer`. The offer must cover what is
+    promised already.
     """
     facts, usage = load_hardware_facts(call.node), require_machine_usage(call.node)
 

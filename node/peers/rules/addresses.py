@@ -66,7 +66,8 @@ def validate_site_url(text: str, *, allow_http: bool = False) -> str:
 def validate_peer_address(text: str, *, site_did: str = "") -> str:
     """Return the address of a site, http(s) or a multiaddr, in its usual form; Refusal when it is neither.
 
-    `site_did`: the DID of the site. A multiaddr must name its peer id: a site must not publish the address of another one.
+    `site_did`: the DID of the site. A multiaddr must name its peer id: a site must not publish the address of another
+    one.
     """
     if not is_multiaddr(text):
         return validate_site_url(text, allow_http=True)

@@ -175,7 +175,7 @@ class Engine:
         *,
         passthrough: tuple[type[Exception], ...] = (),
     ) -> Iterator[None]:
-        """Turn the SDK's exceptions, except those in `passthrough`, into an `ExecutorError` that begins with `action`."""
+        """Turn the SDK's exceptions, except `passthrough`, into an `ExecutorError` that begins with `action`."""
         try:
             yield
         except passthrough:

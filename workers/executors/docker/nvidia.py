@@ -195,8 +195,8 @@ def build_gpu_environment(
     """Return the environment of a container that holds these GPUs, or none.
 
     CUDA numbers the GPUs that a container sees from 0, and some programs understand only numbers there. Whoever wants a
-    part of their GPUs may choose other ones. `library_path`: where the image looks for libraries, if it gets those of the
-    driver. `sees_all`: the cards cannot be separated, so only these variables keep CUDA to the right ones.
+    part of their GPUs may choose other ones. `library_path`: where the image looks for libraries, if it gets those of
+    the driver. `sees_all`: the cards cannot be separated, so only these variables keep CUDA to the right ones.
     """
     workload_variables = dict(entry.partition("=")[::2] for entry in entries)
     gpu_variables = {NVIDIA_DEVICES_VARIABLE: ",".join(list_device_ids(gpus)) or NONE}

@@ -2,8 +2,8 @@
 
 The engine processes each line of its own log several times until a reader gets it, which is many times slower than the
 container. This process therefore attaches to the container before its start, as `docker run` does, and one thread
-writes the output into the files of `shim.RotatingLog`. The engine keeps its log as well. If this process is killed, readers
-take the rest from there, after skipping as many bytes as are recorded here.
+writes the output into the files of `shim.RotatingLog`. The engine keeps its log as well. If this process is killed,
+readers take the rest from there, after skipping as many bytes as are recorded here.
 """
 
 from __future__ import annotations

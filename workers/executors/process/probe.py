@@ -20,7 +20,8 @@ class SandboxProbe:
     """Tests the back-ends in turn.
 
     `attempt(backend, with_cgroups)` makes a sandbox, and returns why that failed or an empty text. It may raise
-    CgroupsUnavailableError. Unless `needs_cgroups` is set, a site without root then tries sandboxes without control groups.
+    CgroupsUnavailableError. Unless `needs_cgroups` is set, a site without root then tries sandboxes without control
+    groups.
     """
 
     def __init__(

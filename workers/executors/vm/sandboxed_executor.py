@@ -61,7 +61,10 @@ class SandboxedVmExecutor(ProcessExecutor):
         if detail:
             return Availability(False, detail, hint)
         availability = super().check_availability()
-        version = f"QEMU {image.read_qemu_version()} on an emulated processor, without a network because Docker is missing"
+        version = (
+            f"QEMU {image.read_qemu_version()} on an emulated processor, "
+            "without a network because Docker is missing"
+        )
         platforms = [ALONE, UEFI] if find_uefi_firmware() else [ALONE]
         return (
             replace(availability, version=version, platforms=platforms)

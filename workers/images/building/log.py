@@ -68,7 +68,7 @@ def prepend_build_log(
     read_container_log: Callable[[LogQuery], Iterator[list[LogPiece]]],
     stopped: Callable[[], bool],
 ) -> Iterator[list[LogPiece]]:
-    """Yield the output of the build in `folder`, and then the log of the container, which `read_container_log` returns."""
+    """Yield the output of the build in `folder`, and then the container's log, which `read_container_log` returns."""
     recording = Recording(folder)
     if query.follow and recording.is_growing:
         yield from files.read_shim_logs(

@@ -88,7 +88,8 @@ class Endpoints:
     ) -> Endpoint:
         """Return the address of the container that is called `container`, and those names that it may have now.
 
-        `desired` has all its names, and its address if that is fixed. `fixed` has the fixed addresses of the deployment.
+        `desired` has all its names, and its address if that is fixed. `fixed` has the fixed addresses of the
+        deployment.
         """
         document = self._inspect_network(bridge.name)
         self._sync_pool(bridge, document)

@@ -51,7 +51,10 @@ def redirect_lookups(
     routers: Mapping[str, str],
     redirected: Mapping[str, str],
 ) -> dict[str, str]:
-    """Give each container the detour that it needs. `redirected` and the result say which ones have one, by their ids."""
+    """Give each container the detour that it needs.
+
+    `redirected` and the result say which ones have one, by their ids.
+    """
     dns_clients = [resident for resident in residents if resident.uses_default_dns]
     with ThreadPoolExecutor(AT_ONCE) as pool:
         marks = pool.map(partial(_redirect_container, tool, deployment_id, routers, redirected), dns_clients)

@@ -57,7 +57,10 @@ def read_name_servers() -> list[IPv4Address]:
 def find_route_conflict(
     subnet: IPv4Network, needed: Iterable[IPv4Network], engine_subnets: Iterable[IPv4Network]
 ) -> IPv4Network | None:
-    """Return a range of the machine that the subnet overlaps. The routes of the `engine_subnets` networks do not count."""
+    """Return a range of the machine that the subnet overlaps.
+
+    The routes of the `engine_subnets` networks do not count.
+    """
     bridges = list(engine_subnets)
     return next(
         (route for route in needed if route.overlaps(subnet) and not any(map(route.subnet_of, bridges))), None

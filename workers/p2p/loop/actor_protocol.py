@@ -145,7 +145,10 @@ class ActorProtocol:
             await self._send_response(peer_id, data, site_response.answer)
 
     def _build_ban_problem(self, peer_id: str) -> dict[str, object]:
-        detail = f"{peer_id} is banned here for {self.get_ban_remaining_s(peer_id):.0f} s more: its messages are refused"
+        detail = (
+            f"{peer_id} is banned here for {self.get_ban_remaining_s(peer_id):.0f} s more: "
+            "its messages are refused"
+        )
         return Refusal("peer_banned", detail, status=429).to_problem()
 
     async def _finish_stream(self, stream: Any, problem: dict[str, object]) -> None:

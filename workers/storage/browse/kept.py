@@ -30,7 +30,10 @@ class ResultsReader:
                 yield info
 
     def inspect_path(self, path: str) -> tuple[FileFacts, dict[str, FileFacts]]:
-        """Return the facts about a path, and those about each entry of a folder. Raise FileOperationError if it is not there."""
+        """Return the facts about a path, and those about each entry of a folder.
+
+        Raise FileOperationError if it is not there.
+        """
         own: FileFacts = {}
         entries: dict[str, FileFacts] = {}
         sizes: dict[str, int] = {}  # a further name of a file has no size of its own

@@ -67,7 +67,10 @@ class UnpackOptions:
 
 
 class StrictTarInfo(tarfile.TarInfo):
-    """The header of an entry. `TarFile` takes a broken one for the end of the archive, so this one raises a FileOperationError."""
+    """The header of an entry.
+
+    `TarFile` takes a broken one for the end of the archive, so this one raises a FileOperationError.
+    """
 
     @classmethod
     def frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str) -> Self:

@@ -44,7 +44,10 @@ class DatasetStore(BundleStore):
         return cls(get_owner_folder(settings.DMS_HOME.root, site_did) / COPIES_VOLUME)
 
     def ensure_tree(self, digest: str) -> Path:
-        """Return the folder of a complete bundle, and keep nothing else of its files. Raise MissingChunkError or Unfit."""
+        """Return the folder of a complete bundle, and keep nothing else of its files.
+
+        Raise MissingChunkError or Unfit.
+        """
         tree, places = ensure_bundle_tree(self, digest), self.get_bundle_folder(digest) / PLACES
         if not places.exists():
             new = places.with_name(f".new-{uuid.uuid4().hex}")

@@ -39,7 +39,8 @@ def ensure_downloaded(
 ) -> Path:
     """Return the file with this checksum, from `url` if it is not here yet. Raise Refusal if that is impossible.
 
-    `too_large` says why so many more bytes have no room. `validate_size` raises Refusal if the file may not have this size.
+    `too_large` says why so many more bytes have no room. `validate_size` raises Refusal if the file may not have this
+    size.
     """
 
     def require_space(size: int, present_bytes: int) -> None:

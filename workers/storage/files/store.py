@@ -147,7 +147,10 @@ class BundleStore:
                 _write(file, data)
 
     def read(self, digest: str) -> bytes:
-        """Return a chunk; raise MissingChunkError if it is missing. A damaged one is deleted, so that it is fetched again."""
+        """Return a chunk.
+
+        Raise MissingChunkError if it is missing. A damaged one is deleted, so that it is fetched again.
+        """
         raise_if_stopping()  # every long copy of files passes here
         data = self._read_local(digest)
         if data is None and (stored := self.site_storage) and (data := stored.read(digest)) is not None:

@@ -212,7 +212,8 @@ class VolumeMerge:
         )
         # First the line: after a crash, nothing would show the conflict any more.
         self._report_conflict(
-            f"this version and the service both changed {quote_file_name(path)}; the service's is now {quote_file_name(free_name)}"
+            f"this version and the service both changed {quote_file_name(path)}; "
+            f"the service's is now {quote_file_name(free_name)}"
         )
         self._files.rename(path, free_name)
 

@@ -101,7 +101,7 @@ class UploadTarget:
         return limits
 
     def _read_offer_limit(self, usage: Mapping[Allocation, int]) -> Iterator[DiskLimit]:
-        """Yield what is left before `evict_for_disk_pressure` ends an allocation that uses more than it has reserved."""
+        """Yield what is left before `evict_for_disk_pressure` ends an allocation that uses more than it reserved."""
         if find_onboarded_resources(self.node) is None or (
             usage and not any(map(_may_exceed_reservation, usage))
         ):

@@ -71,7 +71,10 @@ def _select_attempt_files(allocation: Allocation) -> QuerySet[StoredFile]:
 
 
 def upload_attempt_files(allocation: Allocation) -> None:
-    """Store the logs and the results that the home has of an allocation, and the storage lacks. Raise StorageUnavailableError."""
+    """Store the logs and the results that the home has of an allocation, and the storage lacks.
+
+    Raise StorageUnavailableError.
+    """
     if find_current_storage() is None:
         return
     group, logs, results = (

@@ -56,7 +56,9 @@ class ObjectUpload:
 def upload_objects(
     group: str, uploads: Sequence[ObjectUpload], *, copy_of: Sequence[StoredFile] = ()
 ) -> None:
-    """Store files in the place of those with their names. Raise StorageUnavailableError. Without a current storage, do nothing.
+    """Store files in the place of those with their names.
+
+    Raise StorageUnavailableError. Without a current storage, do nothing.
 
     `copy_of` has the row of each item in a former storage. The copy of one that was dropped meanwhile is dropped, too.
     """
@@ -117,7 +119,10 @@ def format_object_key(row: StoredFile) -> str:
 
 
 def download_object(group: str, name: str, target: IO[bytes]) -> StoredFile | None:
-    """Copy a file into `target`, and return its row; None if the storage does not have it. Raise StorageUnavailableError."""
+    """Copy a file into `target`, and return its row.
+
+    Return None if the storage does not have it. Raise StorageUnavailableError.
+    """
     # A move may take the object away after its row was read. Then another row has it.
     while row := list_stored_files(group).filter(name=name).select_related("storage").last():
         if download_objects([row], [target]):

@@ -84,7 +84,10 @@ class TransferEndpoint:
         self._pending_count, self._busy = self._pending_count + 1, False
 
     def read_response(self, kind: type[T]) -> tuple[T, bytes]:
-        """Return the next answer, which must be of this type, and its body. Raise FileOperationError if the program has failed."""
+        """Return the next answer, which must be of this type, and its body.
+
+        Raise FileOperationError if the program has failed.
+        """
         while not self._responses:
             self._receive_frame()
         document, body = self._responses.popleft()

@@ -67,7 +67,10 @@ class Exclusions:
                 yield source, target
             elif _matches(self.protected, target.path):
                 if replacement := source or (doomed[0][0] if doomed else None):
-                    text = f"{format_volume_path(replacement.path)} would replace the excluded {format_volume_path(target.path)}; move either"
+                    text = (
+                        f"{format_volume_path(replacement.path)} would replace the "
+                        f"excluded {format_volume_path(target.path)}; move either"
+                    )
                     raise FileOperationError("in_the_way", text)
                 doomed.clear()
             elif target.kind == "folder":

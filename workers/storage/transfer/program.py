@@ -2,8 +2,8 @@
 
 Like `workers.storage.browse.program` it uses only the standard library, and may run as root in a container. Its
 argument is a JSON document. The `act` is send or receive, and `root` is the volume; download and upload do the same
-with the folder in `words`. A receiver has `room` and `counted`, as `writer.GrowthBudget` explains, and may have the volume
-that it replaces as its `base`. `seed` is the hash of the record of the files with which the volume began. With
+with the folder in `words`. A receiver has `room` and `counted`, as `writer.GrowthBudget` explains, and may have the
+volume that it replaces as its `base`. `seed` is the hash of the record of the files with which the volume began. With
 `record` in place of `root`, the program works on that record.
 
 A request is a list: the name of a method below, and its arguments. An answer is {"is": ..} or {"error": ..}.
@@ -256,7 +256,10 @@ class Receiver(VolumeHandler):
             self._writer.write(entry.path, number, len(piece), runs, hash_piece(piece))
 
     def change(self, body: bytes, steps: list[list[Any]], owners: bool) -> Frame:
-        """Take steps of `TargetWriter`, and return the stamp of each entry that is finished. The body has what they write."""
+        """Take steps of `TargetWriter`, and return the stamp of each entry that is finished.
+
+        The body has what they write.
+        """
         data, stamps = io.BytesIO(body), []
         for step, *arguments in steps:
             self._alive()

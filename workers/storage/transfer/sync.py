@@ -121,7 +121,10 @@ class SyncPass(TransferPass):
             elif self._downloads and _is_barred(source_entry):
                 self.stats.left_out[BARRED] += 1
             elif target_entry and target_entry.kind == "folder" != source_entry.kind and not self._delete:
-                text = f"{format_volume_path(source_entry.path)} is a folder on {self._target.name}, which only --delete replaces"
+                text = (
+                    f"{format_volume_path(source_entry.path)} is a folder "
+                    f"on {self._target.name}, which only --delete replaces"
+                )
                 raise FileOperationError("in_the_way", text)
             else:
                 if source_entry.kind == "link":

@@ -200,7 +200,10 @@ def _set_attributes(path: str, entry: VolumeEntry, owners: bool) -> str:
         try:
             os.chown(path, entry.uid, entry.gid)
         except PermissionError:
-            text = f"{format_volume_path(entry.path)} belongs to the user {entry.uid}, which takes root or a container engine"
+            text = (
+                f"{format_volume_path(entry.path)} belongs to the user {entry.uid}, "
+                "which takes root or a container engine"
+            )
             raise FileOperationError("owners", text) from None
     if entry.kind != "link":
         Path(path).chmod(mask_copied_mode(entry.kind, entry.mode))

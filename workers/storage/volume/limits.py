@@ -40,7 +40,10 @@ def warn_near_disk_limit(allocation: Allocation, used: int, granted: int, place:
     notices = allocation.deployment.events.filter(kind=EventKind.NOTICE, allocation=allocation)
     if notices.filter(data__disk_percent__gte=reached[-1]).exists():
         return
-    text = f"{allocation} has used {format_byte_size(used)} of the {format_byte_size(granted)} of disk that it may write"
+    text = (
+        f"{allocation} has used {format_byte_size(used)} of the "
+        f"{format_byte_size(granted)} of disk that it may write"
+    )
     advice = format_disk_hint(allocation.name)
     record_timeline_event(
         allocation.deployment,

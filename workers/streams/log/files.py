@@ -1,7 +1,7 @@
 """Reads log files: the text, and the marks that say when it was written.
 
-The text of a stream is in `<name>.log`, and older text in `<name>.log.1`. `shim.RotatingLog` describes the marks. Logs of
-earlier releases have no marks, and are read with unknown times.
+The text of a stream is in `<name>.log`, and older text in `<name>.log.1`. `shim.RotatingLog` describes the marks.
+Logs of earlier releases have no marks, and are read with unknown times.
 """
 
 from __future__ import annotations

@@ -51,7 +51,8 @@ def format_money_amounts(amounts: Iterable[Mapping[str, object]]) -> str:
 def describe_balance(amounts: Iterable[Mapping[str, object]]) -> str:
     """Write who owes what; empty if nobody does."""
     owed = (
-        f"{'they owe' if money.amount > 0 else 'you owe'} {format_money(Money(money.amount.copy_abs(), money.currency))}"
+        f"{'they owe' if money.amount > 0 else 'you owe'} "
+        f"{format_money(Money(money.amount.copy_abs(), money.currency))}"
         for money in parse_money_amounts(amounts)
         if money.amount
     )

@@ -178,7 +178,10 @@ class Room(Message):
             more, used, leaving = (totals[name] for totals in amounts)
             free = max(0, maximum - used - max(0, leaving - maximum))
             if more > free:
-                return f"it has {_format_amount(name, free)} left of {_format_amount(name, maximum)}, and this needs {_format_amount(name, more)}"
+                return (
+                    f"it has {_format_amount(name, free)} left of {_format_amount(name, maximum)}, "
+                    f"and this needs {_format_amount(name, more)}"
+                )
         return ""
 
 

@@ -220,7 +220,10 @@ def _notify_contract_change(row: Contract) -> None:
 def _notify_deployments(row: Contract) -> None:
     """Tell the owners of what runs under a contract that it ends early."""
     live = Q(allocations__contract=row, allocations__desired__in=states.WANTED, status__in=states.UNFINISHED)
-    text = f"{row} with {get_site_name(row.site)} ends on {row.ends_at:%Y-%m-%d %H:%M} UTC: then its work moves or stops"
+    text = (
+        f"{row} with {get_site_name(row.site)} ends on {row.ends_at:%Y-%m-%d %H:%M} UTC: "
+        "then its work moves or stops"
+    )
     for deployment in Deployment.objects.filter(pk__in=Deployment.objects.filter(live).values("pk")):
         with transaction.atomic():
             record_timeline_event(deployment, EventKind.NOTICE, text, news=News.EVICTED)

@@ -185,7 +185,10 @@ def format_response_excerpt(text: bytes) -> str:
     """Return the beginning of an answer in quotes, without unprintable characters."""
     decoded = text[: 4 * EXCERPT_LENGTH].decode(errors="replace")
     printable = " ".join("".join(letter if letter.isprintable() else " " for letter in decoded).split())
-    return f'"{printable[:EXCERPT_LENGTH]}{"…" if len(printable) > EXCERPT_LENGTH or len(text) > 4 * EXCERPT_LENGTH else ""}"'
+    return (
+        f'"{printable[:EXCERPT_LENGTH]}'
+        f'{"…" if len(printable) > EXCERPT_LENGTH or len(text) > 4 * EXCERPT_LENGTH else ""}"'
+    )
 
 
 def format_check_duration(seconds: float) -> str:

@@ -182,7 +182,10 @@ def schedule_next_attempt(
 
 
 def wake_restarting_group(deployment_id: str) -> None:
-    """Wake the nodes of the allocations that wait for others of their group. `build_restart_turn_filter` decides which may proceed."""
+    """Wake the nodes of the allocations that wait for others of their group.
+
+    `build_restart_turn_filter` decides which may proceed.
+    """
     waiting = Allocation.objects.filter(RESTARTING, deployment_id=deployment_id, node__site="")
     wake_nodes(waiting.order_by().values_list("node", "deployment"))
 

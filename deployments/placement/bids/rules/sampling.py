@@ -80,8 +80,8 @@ class BidTally:
 def start_tally(wanted: int, provider_count: int) -> BidTally:
     """Return the tally with a request's first wave, which asks a few more providers than bids are wanted.
 
-    `provider_count` is about how many providers there are. If it is too high, the first wave is too small, and later ones
-    correct that. If it is too low, the first wave is too large by the same factor.
+    `provider_count` is about how many providers there are. If it is too high, the first wave is too small, and later
+    ones correct that. If it is too low, the first wave is too large by the same factor.
     """
     if wanted < 1:
         raise ValueError(f"{wanted} bids wanted; at least 1")

@@ -82,8 +82,8 @@ def offers(
 ) -> dict[str, list[ReasonLine]]:
     """Return for each ensemble node every reason why this node cannot run it; without a reason, the node bids.
 
-    `usage`, `ahead` and `empty` are those of `CapacityChecker`; `fitting` is an unused one of this node, if the caller has one.
-    A reason is marked as passing if an empty node would not give it.
+    `usage`, `ahead` and `empty` are those of `CapacityChecker`; `fitting` is an unused one of this node, if the
+    caller has one. A reason is marked as passing if an empty node would not give it.
     """
     fitting = fitting or CapacityChecker(node, usage, ahead=ahead, empty=empty, claimant=requested.claimant)
     reasons_by_node = _check_requested_nodes(node, requested, fitting, owner=owner, empty=empty)

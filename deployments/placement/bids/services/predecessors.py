@@ -117,7 +117,10 @@ def build_outdated_field(outdated: Mapping[str, OutdatedThere], peer: Peer) -> d
 
 
 def build_replacement_fields(request: BidRequest, peer: Peer) -> dict[str, Any]:
-    """Return `build_predecessor_fields` and `build_outdated_field` for a bid request of this site. Gossip never has these members."""
+    """Return `build_predecessor_fields` and `build_outdated_field` for a bid request of this site.
+
+    Gossip never has these members.
+    """
     deployment, outdated = request.deployment, build_outdated_field(request.outdated, peer)
     if deployment is None or not (predecessors := list_pending_predecessors(deployment)):
         return outdated

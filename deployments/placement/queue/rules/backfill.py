@@ -255,8 +255,8 @@ def schedule_queue(
 ) -> dict[str, tuple[int, QueueTurn]]:
     """Return for each deployment of a queue, in order, the number of the outlook that it joins, and its turn there.
 
-    Those that start now lack nothing. `QueuedDemand.barred` names the outlooks that a deployment cannot join. Resources are
-    kept only for the first `planned_max` that have to wait.
+    Those that start now lack nothing. `QueuedDemand.barred` names the outlooks that a deployment cannot join.
+    Resources are kept only for the first `planned_max` that have to wait.
     """
     turns = {}
     planned = 0

@@ -155,7 +155,7 @@ def load_fair_share_groups(
     held: Mapping[QueueGroupKey, Mapping[int, float]],
     waiting_groups: Collection[QueueGroupKey] = (),
 ) -> dict[QueueGroupKey, FairShareGroup]:
-    """Return all groups that have used this site in the last weeks, that have a weight, or that are in `waiting_groups`.
+    """Return all groups that have used this site in the last weeks, have a weight, or are in `waiting_groups`.
 
     What is `held` now counts as if it had run for an hour longer, so that nobody goes first again before it is counted.
     """

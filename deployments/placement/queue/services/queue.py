@@ -217,7 +217,7 @@ def _load_queue_times() -> QuerySet[Deployment, tuple[str, datetime | None, date
 
 
 def is_rebid_due(now: datetime, queued_at: datetime | None, requested_at: datetime | None) -> bool:
-    """Return whether the pause after the bid request at `requested_at` is over for a deployment queued since `queued_at`."""
+    """Return whether the pause after the bid request at `requested_at` is over for work queued since `queued_at`."""
     if queued_at is None or requested_at is None:
         return True
     return (now - requested_at).total_seconds() >= compute_rebid_delay_s(now - queued_at)

@@ -135,8 +135,9 @@ _COPY_OF: Final = field_types.text(
 class AllocationSpec(Spec):
     """One workload. Without a `restart` the site's limit of restarts holds.
 
-    A condition in `wait_for` counts in the place of the other's `ready_when`. Only `EnsembleParseResult.written` has `replicas` and
-    `spread`: the parser makes copies of them. The site draws a new `revision` also when only a secret's value changes.
+    A condition in `wait_for` counts in the place of the other's `ready_when`. Only `EnsembleParseResult.written` has
+    `replicas` and `spread`: the parser makes copies of them. The site draws a new `revision` also when only a
+    secret's value changes.
     """
 
     WHAT, REQUIRED = "an allocation", ("type", "executor", "resources", "execution")

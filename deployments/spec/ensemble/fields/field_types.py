@@ -244,7 +244,10 @@ def command_list(example: str) -> FieldType[tuple[str, ...]]:
 
 
 def text_map(find_problem: Callable[[str, str], tuple[str, str] | None]) -> FieldType[Mapping[str, str]]:
-    """Names with texts: a map, or a list of NAME=TEXT. `find_problem` returns the error and the hint for a wrong pair."""
+    """Names with texts: a map, or a list of NAME=TEXT.
+
+    `find_problem` returns the error and the hint for a wrong pair.
+    """
 
     def read(reader: FieldReader, key: str) -> Mapping[str, str]:
         values_by_name: dict[str, str] = {}

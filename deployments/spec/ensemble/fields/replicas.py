@@ -12,7 +12,10 @@ from deployments.spec.ensemble.workload.options import HOST
 
 
 def check_replicas(ensemble: Ensemble, reader: FieldReader, max_allocations: int) -> None:
-    """Report what the copies cannot have. Raise TooMuch if they are too large. `max_allocations` limits the allocations."""
+    """Report what the copies cannot have.
+
+    Raise TooMuch if they are too large. `max_allocations` limits the allocations.
+    """
     specs, locator = (
         ensemble.allocations,
         SourceLocator(Mapping(reader.items, reader.mark, reader.node.marks)),

@@ -16,7 +16,10 @@ class ShorthandError(ValueError):
 
 
 def parse_port_shorthand(text: str, allocation: str) -> dict[str, object]:
-    """Return the port for `[[ADDRESS:]PUBLIC:]PRIVATE[/udp]`. Without PUBLIC, the node chooses one. Raise ShorthandError."""
+    """Return the port for `[[ADDRESS:]PUBLIC:]PRIVATE[/udp]`.
+
+    Without PUBLIC, the node chooses one. Raise ShorthandError.
+    """
     match = _PORT.fullmatch(text)
     if match is None:
         raise ShorthandError(

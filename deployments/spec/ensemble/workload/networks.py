@@ -41,7 +41,10 @@ class Network:
 
     @property
     def key(self) -> str:
-        """A short name that changes with each setting, because an engine cannot change a network. `DEFAULT_NETWORK` has none."""
+        """A short name that changes with each setting, because an engine cannot change a network.
+
+        `DEFAULT_NETWORK` has none.
+        """
         digest = hashlib.sha256(repr(astuple(self)).encode()).hexdigest()
         return "" if self == DEFAULT_NETWORK else f"{self.name[:24]}-{digest[:8]}"
 

@@ -57,7 +57,10 @@ def chain_variables(*layers: Variables[str, str]) -> Variables[str, str]:
 
 
 def interpolate(text: str, variables: Variables[str, str], missing: set[str], depth: int = 0) -> str:
-    """Return `text` with its variables replaced. Unset ones become empty and are added to `missing`. Raise InterpolationError."""
+    """Return `text` with its variables replaced.
+
+    Unset ones become empty and are added to `missing`. Raise InterpolationError.
+    """
     if depth > limits.DEFAULTS_DEPTH.most:
         raise InterpolationError(limits.DEFAULTS_DEPTH.exceeded_message)
     pieces: list[str] = []

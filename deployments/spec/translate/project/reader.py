@@ -65,7 +65,10 @@ class ProjectReader:
     def read_project(
         self, files: Sequence[NamedFile], variables: Variables[str, str], default_name: str = ""
     ) -> ComposeProject | None:
-        """Return the files merged in this order, with what they include. `default_name` names a project without a name."""
+        """Return the files merged in this order, with what they include.
+
+        `default_name` names a project without a name.
+        """
         documents = self._load_documents(files)
         if documents is None:
             return None

@@ -114,7 +114,10 @@ class RelativeMounts:
         for subfolder in inner:
             place = posixpath.join(row.target, subfolder.between)
             self._add_volume(replace(row, target=place), RelatedFolder(subfolder.source, ""))
-            message = f"{place[:80]} is a mount of its own: the volume {self.name(subfolder.source)}, for {subfolder.source[:80]}"
+            message = (
+                f"{place[:80]} is a mount of its own: "
+                f"the volume {self.name(subfolder.source)}, for {subfolder.source[:80]}"
+            )
             self._record_difference(row, message, "the service cannot rename or delete that folder")
 
     def _add_volume(self, row: ComposeMount, holder: RelatedFolder) -> bool:

@@ -34,7 +34,10 @@ def derive_login_nonce(verifier: str) -> str:
 
 
 def verify_id_token(id_token: Any, keys: Any, *, issuer: str, client: str, nonce: str) -> dict[str, Any]:
-    """Return the claims of an ID token; raise UntrustedProviderError unless one of `keys` signed it for this site and login."""
+    """Return the claims of an ID token.
+
+    Raise UntrustedProviderError unless one of `keys` signed it for this site and login.
+    """
     claims = _decode_signed_token(
         id_token, keys, issuer=issuer, client=client, needed=("iss", "aud", "exp", "iat", "sub")
     )
@@ -101,7 +104,10 @@ def _decode_signed_token(
 
 
 def validate_userinfo(claims: dict[str, Any], userinfo: Any) -> dict[str, Any]:
-    """Return what the provider says about the person; raise UntrustedProviderError if the ID token names another person."""
+    """Return what the provider says about the person.
+
+    Raise UntrustedProviderError if the ID token names another person.
+    """
     if not isinstance(userinfo, dict) or userinfo.get("sub") != claims["sub"]:
         raise UntrustedProviderError("it describes another person than the one who logged in")
     return userinfo

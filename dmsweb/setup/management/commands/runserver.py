@@ -33,7 +33,8 @@ class Command(SiteCommand, runserver.Command):
 
     def run(self, **options: Any) -> None:
         """Serve until a signal or a change of the code."""
-        find_transient_setup_problem()  # what it raises ends the command; within the reloader it would end only a thread
+        # what it raises ends the command; within the reloader it would end only a thread
+        find_transient_setup_problem()
         if settings.DMS_TLS_SELF:
             ensure_certificate(settings.DMS_HOME)
         autoreload.autoreload_started.connect(_watch_static)

@@ -23,7 +23,10 @@ WORDS = ("detail", "health_detail", "progress", "exit_code")
 
 @pytest.fixture(autouse=True)
 def foreseen(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hold `effects.predict_facts_after` and `apply` together: later rules, the property test and `./dms plan` rely on the first."""
+    """Hold `effects.predict_facts_after` and `apply` together.
+
+    Later rules, the property test and `./dms plan` rely on the first.
+    """
 
     def checked(plans: dict[Deployment, StepPlan], now: datetime) -> None:
         apply_plans(plans, now)

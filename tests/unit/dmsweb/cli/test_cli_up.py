@@ -7,7 +7,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-SCRIPT = "from dmsweb.cli.launch.up import describe_first_login; print(*describe_first_login({'name': 'admin', 'password': 'SECRET'}))"
+SCRIPT = (
+    "from dmsweb.cli.launch.up import describe_first_login; "
+    "print(*describe_first_login({'name': 'admin', 'password': 'SECRET'}))"
+)
 
 
 def printed(path: Path, stream: str) -> str:

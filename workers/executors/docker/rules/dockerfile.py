@@ -208,7 +208,10 @@ def _parse_from(step: Instruction, stages: Sequence[BuildStage], expansion: Expa
 def find_stage_number(
     stages: Sequence[BuildStage], reference: str, *, names_only: bool = False
 ) -> int | None:
-    """Return the number of the stage that somebody calls so, None if there is none. With `names_only`, a number is none."""
+    """Return the number of the stage that somebody calls so, None if there is none.
+
+    With `names_only`, a number is none.
+    """
     for stage in reversed(stages):
         if reference.lower() == stage.name or (not names_only and reference == str(stage.number)):
             return stage.number

@@ -71,7 +71,8 @@ def _list_ingress_matches(layout: RouterLayout, interface: Interface) -> list[st
 def _build_early_rules(layout: RouterLayout) -> Iterator[str]:
     for relay_path in layout.passages:
         yield (
-            f"{FROM_TUNNEL} ip saddr {relay_path.sender} ip daddr {layout.address} udp dport {relay_path.receiver_port} notrack "
+            f"{FROM_TUNNEL} ip saddr {relay_path.sender} ip daddr "
+            f"{layout.address} udp dport {relay_path.receiver_port} notrack "
             f"ip daddr set {relay_path.receiver} udp sport set {relay_path.sender_port} udp dport set {RELAYED_PORT} "
             f"meta mark set {RELAYING} accept"
         )
@@ -147,7 +148,10 @@ def _build_output_rules(layout: RouterLayout) -> Iterator[str]:
 def _build_snat_rules(layout: RouterLayout) -> Iterator[str]:
     for number, interface in _list_bridged(layout):
         # Other machines accept only addresses of the share. Hooks and the machine itself have other ones.
-        yield f"iifgroup {number} {TO_TUNNEL} ip saddr != {_format_set(interface.ranges)} snat ip to {interface.address}"
+        yield (
+            f"iifgroup {number} {TO_TUNNEL} ip saddr != "
+            f"{_format_set(interface.ranges)} snat ip to {interface.address}"
+        )
         # A neighbour would answer past the router, from an address that the sender has not asked.
         if any(is_in_networks(forward.new, interface.ranges) for forward in layout.forwards):
             yield f"iifgroup {number} oifgroup {number} snat ip to {interface.address}"

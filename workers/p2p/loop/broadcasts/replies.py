@@ -21,7 +21,10 @@ from workers.p2p.loop.broadcasts.gossip import Gossip
 
 
 class ReplyCollector:
-    """Publishes broadcasts of this site's users and collects replies. `count_members`: returns how many members may reply."""
+    """Publishes broadcasts of this site's users and collects replies.
+
+    `count_members`: returns how many members may reply.
+    """
 
     def __init__(self, messages: ActorProtocol, gossip: Gossip, count_members: Callable[[], int]) -> None:
         self._messages, self._gossip, self._count_members = messages, gossip, count_members

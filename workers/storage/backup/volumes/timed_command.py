@@ -18,7 +18,9 @@ KEPT_BYTES: Final = 1 << 16
 
 
 class TimedCommand:
-    """A terminal whose output a thread takes. It is closed after `within_s`, unless `reset_timeout` starts that time again.
+    """A terminal whose output a thread takes.
+
+    It is closed after `within_s`, unless `reset_timeout` starts that time again.
 
     `said` is the beginning of the output, and `code` is None if the command has not ended by itself.
     """
