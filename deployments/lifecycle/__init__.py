@@ -1,1 +1,1 @@
-"""Work over time: its versions, moves, schedules, allocations and notices."""
+"""The foundations of the engine: allocations, versions, chains of work and notices."""

@@ -21,7 +21,8 @@ RIGHTS = """
 from capabilities.services import is_root
 from dmsweb.accounts.roles import get_role_name
 (one,) = User.objects.all()
-print(one, is_root(one.identity), get_role_name(one.identity), bool(one.identity.sealed_key), one.auth_token_set.count())
+print(one, is_root(one.identity), get_role_name(one.identity), bool(one.identity.sealed_key),
+          one.auth_token_set.count())
 """
 JOIN = """
 from capabilities.key import custody

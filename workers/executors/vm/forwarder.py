@@ -43,9 +43,9 @@ class Forwarders:
             with self._engine.translate_errors("forwarding the guest's ports"):
                 client = self._engine.client()
                 container_id = self._tool.run_with_image(
-                    lambda: client.create_container_from_config(document, name=_format_forwarder_name(guest))[
+                    lambda: client.create_container_from_config(document, name=_format_forwarder_name(guest))[  # type: ignore[no-untyped-call]
                         "Id"
-                    ]  # type: ignore[no-untyped-call]
+                    ]
                 )
                 client.start(container_id)
             # A command inside the port forwarder might never return if the guest ended meanwhile.

@@ -86,8 +86,8 @@ class Balancers:
             "NetworkingConfig": {"EndpointsConfig": {network: endpoint.document}},
         }
         container_id = self._tool.run_with_image(
-            lambda: client.create_container_from_config(document, name=name)["Id"]
-        )  # type: ignore[no-untyped-call]
+            lambda: client.create_container_from_config(document, name=name)["Id"]  # type: ignore[no-untyped-call]
+        )
         try:
             client.start(container_id)
         except APIError as error:

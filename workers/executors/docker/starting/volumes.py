@@ -154,8 +154,8 @@ def create_temporary_container(
         EXECUTOR: HELPER_EXECUTOR
     }
     container_id = str(
-        client.create_container_from_config({**document, "Labels": labels}, None, platform)["Id"]
-    )  # type: ignore[no-untyped-call]
+        client.create_container_from_config({**document, "Labels": labels}, None, platform)["Id"]  # type: ignore[no-untyped-call]
+    )
     try:
         yield container_id
     finally:

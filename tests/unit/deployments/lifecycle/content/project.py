@@ -32,14 +32,15 @@ from tests.unit.deployments import world
 PACK = """
 import sys
 from pathlib import Path
-from dmsweb.cli.files.scan import scan
 
 if __name__ == "__main__":
     from dmsweb.cli.deployment.translate import converted
     from dmsweb.cli.files.luggage import Luggage as Uploads
+    from dmsweb.cli.files.scan import scan
     keyword = "luggage"
 else:
-    from dmsweb.cli.files.compose import converted
+    from dmsweb.cli.files.compose import translate_compose_files as converted
+    from dmsweb.cli.files.scan import scan_into_bundle as scan
     from dmsweb.cli.files.uploads import Uploads
     keyword = "uploads"
 
