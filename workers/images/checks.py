@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Literal, NoReturn
 
@@ -12,9 +13,11 @@ from docker.errors import NotFound
 from docker.utils import parse_repository_tag
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.hosts import is_public
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import parse_platform_architecture
 from deployments.storage.image.rules import ALWAYS, BUILT, ID, NEVER
+from deployments.storage.secret.rules.registries import HUB, parse_image_registry
 from node.machine.rules.engines import TAGS
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
@@ -29,7 +32,6 @@ from workers.images.access import (
     is_built_by_site,
 )
 from workers.images.engine_requests import stream_engine_request
-from workers.images.guests import require_allowed_registry
 from workers.images.logins import ANONYMOUS, RegistryAuth, find_workload_login, load_operator_login
 from workers.images.platforms import (
     EMULATORS,
@@ -40,6 +42,31 @@ from workers.images.platforms import (
 )
 from workers.images.pull import pull_image
 from workers.images.rules import build_pull_error
+
+
+def require_allowed_registry(image: str, allowed: Collection[str]) -> None:
+    """Raise ExecutorError unless the image's registry has only public addresses, or the owner has named it.
+
+    The engine connects from the machine itself. Without this check, a guest's image name could probe any port.
+    """
+    registry = parse_image_registry(image).lower()
+    if registry == HUB or registry in map(str.lower, allowed):
+        return
+    host = registry[1:].partition("]")[0] if registry.startswith("[") else registry.partition(":")[0]
+    try:
+        addresses = [str(row[4][0]) for row in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+    except (OSError, UnicodeError) as error:
+        if isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN:
+            detail = f"the name server does not answer for the registry {registry}"
+            raise ExecutorError(Cause.REGISTRY_UNREACHABLE, detail, transient=True) from error
+        addresses = []
+    # The engine may take any of the addresses. One answer for all cases hides which private names exist.
+    if not addresses or not all(map(is_public, addresses)):
+        raise ExecutorError(
+            Cause.CONFINEMENT,
+            f"this machine pulls for other sites only from public addresses, and {registry} has none; "
+            f"its owner can allow it: DMS_GUEST_REGISTRIES={registry}",
+        )
 
 
 def ensure_image_ready(engine: Engine, request: ExecutionRequest, private: ImageAccessStore) -> Image:

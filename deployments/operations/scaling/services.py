@@ -1,4 +1,4 @@
-"""Reads the load of a deployment's services, and wishes the copies that follow from it. This makes no version."""
+"""Reads the load of a deployment's services, and sets their desired number of replicas. This makes no version."""
 
 from __future__ import annotations
 
@@ -12,23 +12,55 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.cordons import read_cordons, write_cordons
 from deployments.access.open.routes import build_service_filter
-from deployments.access.open.traffic import read_requests_in_flight
+from deployments.access.open.traffic import INTERVAL_S, find_busy_instances, read_requests_in_flight
 from deployments.access.sharing.teams import require_start_permission
 from deployments.engine.advance import advance_without_bids, lock_deployment
 from deployments.engine.update.active_update import set_replica_counts
 from deployments.lifecycle.allocation.rules.usage import scale_to_granted_cores
-from deployments.lifecycle.version.selectors import count_placed_replicas, load_version_ensemble
+from deployments.lifecycle.version.selectors import (
+    count_placed_replicas,
+    load_scaled_ensemble,
+    load_version_ensemble,
+)
 from deployments.models import Allocation, Deployment
 from deployments.operations.scaling.rules import ScaleState, compute_next_scale
-from deployments.operations.scaling.scale_down import cordon_surplus
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.sleep import InstanceActivity
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.model import AutoscaleSpec
-from deployments.spec.ensemble.replica_expansion import apply_replica_counts
+from deployments.spec.ensemble.replica_expansion import apply_replica_counts, group_by_service, sort_replicas
 from deployments.submission import gate
 from node.pages.rules.formats import format_time_span
+
+
+def cordon_surplus(deployment: Deployment, service: str, needed: int, now: datetime) -> int:
+    """Keep new requests from the replicas beyond the `needed` ones. Return how many replicas have to stay for now.
+
+    The site waits, and not the node. This therefore works on every executor and provider, and a replica that is needed
+    again takes requests at once.
+    """
+    replicas = sort_replicas(group_by_service(load_scaled_ensemble(deployment))[service])
+    if replicas[0].drain_s:
+        return needed  # its node waits for as long as the owner has chosen
+    surplus = {spec.name: number for number, spec in enumerate(replicas, 1) if number > needed}
+    running = deployment.allocations.filter(name__in=list(surplus), status=Allocation.Status.RUNNING)
+    names = dict(running.values_list("pk", "name"))
+    busy = {names[key] for key in find_busy_instances(names)}
+    earlier = read_cordons(deployment, service)
+    cordons = {name: earlier.get(name, now.timestamp()) for name in names.values()}
+    write_cordons(deployment, service, cordons)
+    for name in sorted(busy - earlier.keys()):
+        text = f"{name} gets no new requests, and ends when it has answered its open ones"
+        record_timeline_event(deployment, EventKind.SCALE, text, service=service)
+        broadcast_deployment_change(deployment)
+    staying = needed
+    for name, since in cordons.items():
+        # One that looks idle may have got a request that its web process has not reported yet.
+        wait_s = NUMBERS.shrink_requests_s if name in busy else NUMBERS.visit_route_s + 2 * INTERVAL_S
+        if now.timestamp() < since + wait_s:
+            staying = max(staying, surplus[name])
+    return staying
 
 
 def autoscale_deployment(
