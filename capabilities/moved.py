@@ -128,6 +128,7 @@ MOVED: Final = {
     "workers.p2p.step": "workers.p2p.bootstep",
     "workers.presence": "workers.runtime.heartbeat",
     "workers.run": "workers.runner.released",
+    "workers.runtime.alone": "workers.runtime.task_locks",
     "workers.schedule": "workers.runtime.schedule",
 }
 
@@ -168,7 +169,7 @@ class _OldFolders:
 
 
 def install() -> None:
-    """Let old names be imported. Each room calls this, so that its old modules are found whichever comes first."""
+    """Let old names be imported. Each package calls this, so that its old modules are found whichever comes first."""
     if not any(isinstance(finder, _OldModules) for finder in sys.meta_path):
         sys.meta_path.insert(0, _OldModules())
         sys.meta_path.append(_OldFolders())

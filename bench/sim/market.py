@@ -16,8 +16,8 @@ from deployments.placement.bids.rules.sampling import compute_lot
 from deployments.placement.matching import (
     CostedOffer,
     NodeDemand,
-    NodeTraits,
     PlacementProblem,
+    Traits,
     compute_cost_terms,
     solve_placement,
 )
@@ -130,7 +130,7 @@ class Market(World):
     def _offer(self, provider: Provider, deployment: str, name: str) -> CostedOffer:
         free = max(1, self._ledger(provider).free.cpu_centicores)
         load = min(1.0, self.services[deployment, name].needs.cpu_centicores / free)
-        traits = NodeTraits(Decimal(f"{provider.price:.4f}"), 50.0, 0.5, 1.0, None, load)
+        traits = Traits(Decimal(f"{provider.price:.4f}"), 50.0, 0.5, 1.0, None, load)
         return CostedOffer(
             name, provider.node.site.name, sum(compute_cost_terms(traits, Decimal(1)).values())
         )

@@ -17,7 +17,7 @@ from __future__ import annotations
 from deployments.placement.matching.cost import (
     TERMS,
     WEIGHTS,
-    NodeTraits,
+    Traits,
     compute_cost_terms,
     resolve_weights,
 )
@@ -38,7 +38,7 @@ __all__ = [
     "CostedOffer",
     "Placement",
     "PlacementProblem",
-    "NodeTraits",
+    "Traits",
     "NodeDemand",
     "BidExplanation",
     "list_conflicting_constraints",

@@ -11,16 +11,16 @@ from node.capability.rules.comparator import (
     WEIGHT_MAX,
     WEIGHTS,
     JobRequirements,
-    NodeTraits,
+    Traits,
     compute_weighted_penalties,
     parse_weights,
 )
 
-__all__ = ["TERMS", "WEIGHTS", "WEIGHT_MAX", "NodeTraits", "compute_cost_terms", "resolve_weights"]
+__all__ = ["TERMS", "WEIGHTS", "WEIGHT_MAX", "Traits", "compute_cost_terms", "resolve_weights"]
 
 
 def compute_cost_terms(
-    traits: NodeTraits, highest_price: Decimal, weights: Mapping[str, float] = WEIGHTS
+    traits: Traits, highest_price: Decimal, weights: Mapping[str, float] = WEIGHTS
 ) -> dict[str, float]:
     """Return the weighted terms of a bid, whose sum is its cost; `highest_price` is the highest price of all bids."""
     return compute_weighted_penalties(JobRequirements(dearest=highest_price), traits, weights)

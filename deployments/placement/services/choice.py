@@ -30,9 +30,9 @@ from deployments.placement.matching import (
     Link,
     Links,
     NodeDemand,
-    NodeTraits,
     Placement,
     PlacementProblem,
+    Traits,
     compute_cost_terms,
     explain_bids,
     list_conflicting_constraints,
@@ -330,9 +330,9 @@ def build_bid_traits(
     peer: Peer | None,
     reliability: SiteReliability,
     travel: DatasetLocality,
-) -> NodeTraits:
+) -> Traits:
     """Return the properties of a bid that the capability comparator uses; `peer` is None for a node of this site."""
-    return NodeTraits(
+    return Traits(
         price=price,
         rtt_ms=peer.rtt_ms if peer else 0.0,
         load=bid.terms.load,

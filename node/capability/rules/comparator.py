@@ -27,7 +27,7 @@ WEIGHT_MAX: Final = 1000.0
 
 
 @dataclass(frozen=True, slots=True)
-class NodeTraits:
+class Traits:
     """The properties of a node that a comparison uses; None where unknown.
 
     `price`: per hour, in the currency of the comparison.
@@ -112,7 +112,7 @@ class Criterion(ABC):
     weight: float = 0.0
 
     @abstractmethod
-    def evaluate(self, job: JobRequirements, node: NodeTraits, weight: float) -> CriterionResult:
+    def evaluate(self, job: JobRequirements, node: Traits, weight: float) -> CriterionResult:
         """Compare this part."""
 
 
@@ -122,7 +122,7 @@ class CapacityCriterion(Criterion):
     def __init__(self, name: str, about: str, unit: str, show: Callable[[int], str]) -> None:
         self.name, self.about, self._unit, self._show = name, about, unit, show
 
-    def evaluate(self, job: JobRequirements, node: NodeTraits, weight: float) -> CriterionResult:
+    def evaluate(self, job: JobRequirements, node: Traits, weight: float) -> CriterionResult:
         """Compare the free amount with the needed one."""
         needed, free = job.needed.get(self._unit, 0), node.free.get(self._unit)
         if free is None:
@@ -131,23 +131,23 @@ class CapacityCriterion(Criterion):
         return CriterionResult(self.name, self.about, verdict, None, self._show(needed), self._show(free))
 
 
-class WeightedCriterion(Criterion):
-    """A weighted part. `compute_penalty` is 0 for the best node and 1 for the worst, None if it is unknown."""
+class Preference(Criterion):
+    """A weighted part. `burden` is 0 for the best node and 1 for the worst, None if it is unknown."""
 
     weight: float = 1.0
 
     @abstractmethod
-    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
+    def burden(self, job: JobRequirements, node: Traits) -> float | None:
         """Return how much this part speaks against the node."""
 
-    def compute_weighted_penalty(self, job: JobRequirements, node: NodeTraits, weight: float) -> float:
+    def compute_weighted_penalty(self, job: JobRequirements, node: Traits, weight: float) -> float:
         """Return what the part adds to the rank."""
-        penalty = self.compute_penalty(job, node)
+        penalty = self.burden(job, node)
         return round(weight * (UNKNOWN_PENALTY if penalty is None else min(1.0, max(0.0, penalty))), 6)
 
-    def evaluate(self, job: JobRequirements, node: NodeTraits, weight: float) -> CriterionResult:
+    def evaluate(self, job: JobRequirements, node: Traits, weight: float) -> CriterionResult:
         """Compare this part with an ordinary node."""
-        penalty = self.compute_penalty(job, node)
+        penalty = self.burden(job, node)
         verdict = Verdict.NONE if penalty is None else Verdict.EQUAL
         if penalty is not None and penalty != UNKNOWN_PENALTY:
             verdict = Verdict.BETTER if penalty < UNKNOWN_PENALTY else Verdict.WORSE
@@ -156,98 +156,98 @@ class WeightedCriterion(Criterion):
         )
 
 
-class PriceCriterion(WeightedCriterion):
+class PriceCriterion(Preference):
     """Cheaper is better. It is relative to the dearest node, because nothing else says what is expensive."""
 
     name, about, weight = "price", "its price, relative to the highest price for the same node", 4.0
 
-    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
+    def burden(self, job: JobRequirements, node: Traits) -> float | None:
         """Return the price as a fraction of the highest one."""
         return 0.0 if node.price is None or job.dearest <= 0 else float(node.price / job.dearest)
 
 
-class DistanceCriterion(WeightedCriterion):
+class DistanceCriterion(Preference):
     """Nearer is better."""
 
     name, about = "rtt", "its round trip to the orchestrator"
 
-    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
+    def burden(self, job: JobRequirements, node: Traits) -> float | None:
         """Return the round trip, from 0 to 1 for ever longer ones."""
         if node.rtt_ms is None:
             return None
         return max(0.0, node.rtt_ms) / (max(0.0, node.rtt_ms) + RTT_HALF_MS)
 
 
-class LoadCriterion(WeightedCriterion):
+class LoadCriterion(Preference):
     """Idle is better."""
 
     name, about = "load", "how busy it is"
 
-    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
+    def burden(self, job: JobRequirements, node: Traits) -> float | None:
         """Return the load."""
         return node.load
 
 
-class SpeedCriterion(WeightedCriterion):
+class SpeedCriterion(Preference):
     """Faster is better."""
 
     name, about = "speed", "how slow its benchmark was"
 
-    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
+    def burden(self, job: JobRequirements, node: Traits) -> float | None:
         """Return 0.5 for an ordinary core, less for a faster one."""
         return None if node.speed is None else 1 / (1 + max(0.0, node.speed))
 
 
-class ReliabilityCriterion(WeightedCriterion):
+class ReliabilityCriterion(Preference):
     """Keeping bids is better."""
 
     name, about, weight = "promises", "how often it broke a promise", 2.0
 
-    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
+    def burden(self, job: JobRequirements, node: Traits) -> float | None:
         """Return the fraction of broken promises."""
         return None if node.promises_kept is None else 1 - node.promises_kept
 
 
-class BalanceCriterion(WeightedCriterion):
+class BalanceCriterion(Preference):
     """Leaving more free is better."""
 
     name, about = "balance", "the fraction of its free resources that is needed"
 
-    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
+    def burden(self, job: JobRequirements, node: Traits) -> float | None:
         """Return that fraction."""
         return node.fraction
 
 
-class FamiliarityCriterion(WeightedCriterion):
+class FamiliarityCriterion(Preference):
     """A site that has run your work before is better."""
 
     name, about, weight = "known", "how little of your work its site has run so far", 0.5
 
-    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
+    def burden(self, job: JobRequirements, node: Traits) -> float | None:
         """Return 0 for the own site and 1 for one that has run nothing yet."""
         return None if node.known is None else 1 - node.known
 
 
-class DataLocalityCriterion(WeightedCriterion):
+class DataLocalityCriterion(Preference):
     """Having the datasets already is better."""
 
     name, about, weight = "data", "how much of the datasets would have to travel to it", 3.0
 
-    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
+    def burden(self, job: JobRequirements, node: Traits) -> float | None:
         """Return the fraction that it lacks."""
         return node.data_lacking
 
 
 CRITERIA: dict[str, Criterion] = {}
 # The weighted ones among them.
-WEIGHTED_CRITERIA: dict[str, WeightedCriterion] = {}
+WEIGHTED_CRITERIA: dict[str, Preference] = {}
 
 
 def register(criterion: Criterion) -> None:
     """Add a part. Raise ValueError when another one has its name."""
     if CRITERIA.setdefault(criterion.name, criterion) is not criterion:
         raise ValueError(f"two parts are called {criterion.name}")
-    if isinstance(criterion, WeightedCriterion):
+    if isinstance(criterion, Preference):
         WEIGHTED_CRITERIA[criterion.name] = criterion
 
 
@@ -275,7 +275,7 @@ TERMS: Final[Mapping[str, str]] = {name: criterion.about for name, criterion in 
 
 
 def compare_job_with_node(
-    job: JobRequirements, node: NodeTraits, weights: Mapping[str, float] = WEIGHTS
+    job: JobRequirements, node: Traits, weights: Mapping[str, float] = WEIGHTS
 ) -> NodeComparison:
     """Compare a job with a node, part by part."""
     return NodeComparison(
@@ -287,7 +287,7 @@ def compare_job_with_node(
 
 
 def compute_weighted_penalties(
-    job: JobRequirements, node: NodeTraits, weights: Mapping[str, float] = WEIGHTS
+    job: JobRequirements, node: Traits, weights: Mapping[str, float] = WEIGHTS
 ) -> dict[str, float]:
     """Return only what each weighted part adds to the rank: placements compare thousands of bids."""
     return {

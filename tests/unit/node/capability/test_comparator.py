@@ -9,8 +9,8 @@ import pytest
 from node.capability.rules import comparator, preferences
 from node.capability.rules.comparator import (
     JobRequirements,
-    NodeTraits,
-    WeightedCriterion,
+    Preference,
+    Traits,
     compare_job_with_node,
     register,
 )
@@ -23,7 +23,7 @@ FREE = {"cpu_centicores": 200, "ram_bytes": 1 << 30, "disk_bytes": 1 << 29}
 
 
 def test_each_part_is_better_equal_worse_or_unknown() -> None:
-    node = NodeTraits(Decimal(2), rtt_ms=1, load=0.5, known=1, free=FREE)
+    node = Traits(Decimal(2), rtt_ms=1, load=0.5, known=1, free=FREE)
     found = {line.part: line for line in compare_job_with_node(JOB, node).lines}
     assert {name: str(line.verdict) for name, line in found.items()} == {
         "cores": "Better",
@@ -40,11 +40,11 @@ def test_each_part_is_better_equal_worse_or_unknown() -> None:
     }
     assert (found["disk"].needed, found["disk"].available) == ("1 GiB", "512 MiB")
     assert compare_job_with_node(JOB, node).verdict == Verdict.WORSE
-    assert compare_job_with_node(JOB, NodeTraits()).verdict == Verdict.NONE
+    assert compare_job_with_node(JOB, Traits()).verdict == Verdict.NONE
 
 
 def test_preferences_weigh_the_parts_of_the_rank() -> None:
-    cheap, near = NodeTraits(Decimal(1), rtt_ms=200), NodeTraits(Decimal(2), rtt_ms=1)
+    cheap, near = Traits(Decimal(1), rtt_ms=200), Traits(Decimal(2), rtt_ms=1)
     assert compare_job_with_node(JOB, cheap).rank < compare_job_with_node(JOB, near).rank
     settings, faults = preferences.parse_preferences({"prefer": {"price": 0, "rtt": "9"}})
     assert (settings, faults) == ({"prefer": {"price": 0.0, "rtt": 9.0}}, [])
@@ -59,14 +59,14 @@ def test_a_small_class_adds_a_part(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(comparator, "CRITERIA", dict(comparator.CRITERIA))
     monkeypatch.setattr(comparator, "WEIGHTED_CRITERIA", dict(comparator.WEIGHTED_CRITERIA))
 
-    class Green(WeightedCriterion):
+    class Green(Preference):
         name, about, weight = "green", "how little of its power is green", 3.0
 
-        def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float:
+        def burden(self, job: JobRequirements, node: Traits) -> float:
             return 0.25
 
-    before = compare_job_with_node(JOB, NodeTraits()).rank
+    before = compare_job_with_node(JOB, Traits()).rank
     register(Green())
-    assert compare_job_with_node(JOB, NodeTraits()).rank == before + 0.75
+    assert compare_job_with_node(JOB, Traits()).rank == before + 0.75
     with pytest.raises(ValueError, match="green"):
         register(Green())

@@ -20,9 +20,9 @@ from deployments.placement.matching import (
     Link,
     Links,
     NodeDemand,
-    NodeTraits,
     Placement,
     PlacementProblem,
+    Traits,
     compute_cost_terms,
     explain_bids,
     list_conflicting_constraints,
@@ -334,12 +334,12 @@ def test_between_sites_that_could_measure_only_what_was_measured_keeps_an_edge()
 
 
 def test_what_is_known_of_a_bid_is_what_it_costs() -> None:
-    good = NodeTraits(Decimal(1), 1, 0.1, 4, 1, 0.1, 1)
-    bad = NodeTraits(Decimal(2), 200, 0.9, 0.5, 0.5, 0.9, 0.1, data_lacking=1)
+    good = Traits(Decimal(1), 1, 0.1, 4, 1, 0.1, 1)
+    bad = Traits(Decimal(2), 200, 0.9, 0.5, 0.5, 0.9, 0.1, data_lacking=1)
     cheap, dear = compute_cost_terms(good, Decimal(2)), compute_cost_terms(bad, Decimal(2))
     assert set(cheap) == set(dear) == set(TERMS) == set(WEIGHTS)
     assert all(cheap[name] < dear[name] for name in TERMS)
-    assert sum(compute_cost_terms(NodeTraits(), Decimal(0)).values()) < sum(dear.values())
+    assert sum(compute_cost_terms(Traits(), Decimal(0)).values()) < sum(dear.values())
     assert sum(compute_cost_terms(bad, Decimal(2), dict.fromkeys(WEIGHTS, 0.0)).values()) == 0
 
 
