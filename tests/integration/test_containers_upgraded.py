@@ -1,4 +1,4 @@
-"""Containers that release 0.4 has stopped or paused start with their files after the upgrade."""
+"""Containers of release 0.4 outlast the upgrade: running ones continue, and others start with their files."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
+import redis
 
 from dmsweb.testbed import release
 from tests.support.releases import V0_4, source_of
 from tests.support.require import require
-from tests.support.services import wait_for
+from tests.support.services import redis_server, wait_for
 from tests.support.site import UP_TIMEOUT_S, running_site
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(900)]
@@ -23,11 +24,23 @@ SERVICE = {
     "command": ["sh", "-c", "echo started >> /starts; exec sleep 9999"],
     "restart": "always",
 }
+# Release 0.4 runs this while its worker is down.
+QUEUE_MESSAGES = """
+from deployments.models import Deployment
+from node.actors.invocation import invoke
+from node.wake import node_queue, send
+from workers.runtime.schedule import BEAT_SCHEDULE
+
+leaving = Deployment.objects.get(name="leaving")
+invoke(identity=leaving.owner, path="/dms/node/deployment/shutdown", payload={"ID": leaving.pk}, source="web")
+for entry in BEAT_SCHEDULE.values():
+    send(entry["task"], *entry.get("args", ()), queue=node_queue(leaving.orchestrator_id))
+"""
 
 
-def run_release(site, source, *arguments):
+def run_release(site, source, *arguments, module="dmsweb.cli"):
     environment = os.environ | site.environment | {"DMS_HOME": str(site.home), "PYTHONPATH": str(source)}
-    command = [sys.executable, "-P", "-m", "dmsweb.cli", *arguments]
+    command = [sys.executable, "-P", "-m", module, *arguments]
     return subprocess.check_output(command, cwd=source, env=environment, text=True, timeout=UP_TIMEOUT_S)
 
 
@@ -67,3 +80,35 @@ def test_containers_of_release_0_4_start_with_their_files(tmp_path):
                 what=f"both starts in the container of {name}",
             )
             site.cli("delete", name, "--stop")
+
+
+def count_queued_messages(broker):
+    return sum(broker.llen(queue) for queue in broker.scan_iter("executor.*", _type="list"))
+
+
+def test_running_work_and_queued_messages_of_release_0_4_outlast_the_upgrade(tmp_path):
+    require("docker")
+    release.unpack(str(source_of(V0_4)), source := tmp_path / "release")
+    with (
+        redis_server(tmp_path) as url,
+        redis.Redis.from_url(url) as broker,
+        running_site({"REDIS_URL": url}, start=False) as site,
+    ):
+        run_release(site, source, "up", "--detach", "--port", "0")
+        run_release(site, source, "onboard")
+        for name in ("staying", "leaving"):
+            file = tmp_path / f"{name}.yaml"
+            file.write_text(json.dumps({"name": name, "services": {"main": SERVICE | {"ports": ["80"]}}}))
+            run_release(site, source, "deploy", "-f", str(file), "--wait")
+        run_release(site, source, "exec", "staying", "--", "sh", "-c", "echo marked >> /starts")
+        run_release(site, source, "down")
+        run_release(site, source, "shell", "-c", QUEUE_MESSAGES, module="manage")
+        assert count_queued_messages(broker) > 10
+
+        site.up()
+        wait_for(lambda: not count_queued_messages(broker), what="the end of the queue")
+        wait_for(lambda: site.read("/deployments/leaving/")["outcome"] == "stopped", what="the queued stop")
+        site.cli("deploy", "-f", str(tmp_path / "staying.yaml"), "--wait")
+        assert site.cli("exec", "staying", "--", "cat", "/starts").stdout == "started\nmarked\n"
+        site.cli("delete", "staying", "--stop")
+        assert "Traceback" not in site.log("worker")
