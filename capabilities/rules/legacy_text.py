@@ -5,3 +5,119 @@ field or a code instead.
 """
 
 from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+# Failed checks in bids and refusals
+
+
+class OversizeScope(Enum):
+    """Which machines could not meet a demand even if they were empty."""
+
+    THIS_MACHINE = "this machine is too small"
+    ALL_MACHINES = "no machine is this large"
+
+
+@dataclass(frozen=True, slots=True)
+class OversizeHint:
+    """The hint of a failed check whose demand exceeds the hardware."""
+
+    scope: OversizeScope
+    advice: str
+
+    def __str__(self) -> str:
+        return f"{self.scope.value}: {self.advice}"
+
+    @classmethod
+    def parse(cls, hint: str, scope: OversizeScope) -> OversizeHint | None:
+        """Return the parsed hint, or None if it is not an oversize hint with this scope."""
+        prefix, _, advice = hint.partition(": ")
+        return cls(scope, advice) if prefix == scope.value else None
+
+
+def append_shortage_cause(message: str, cause: str) -> str:
+    """Add to the message of a shortage who or what holds the missing capacity."""
+    return f"{message}; {cause}"
+
+
+def parse_shortage_causes(message: str) -> str:
+    """Return what `append_shortage_cause` has added to a message, or an empty string."""
+    return message.partition("; ")[2]
+
+
+# BidRequest.unanswered
+
+BID_LATE: Final = "it has not answered in time"
+BID_NOT_REQUESTED: Final = "this site was too busy to ask it in time"
+
+
+def is_bid_timeout(reason: str) -> bool:
+    """Return whether a site's bid is missing only because the round ended too early."""
+    return reason.startswith((BID_LATE, BID_NOT_REQUESTED))
+
+
+# Allocation.desired_why
+
+STOPPED_FOR_SLEEP: Final = "the deployment sleeps"
+STOPPED_FOR_SHUTDOWN: Final = "the deployment is shut down"
+_STOP_REASON_MAX: Final = 120
+
+
+def was_stopped_by_pause(stop_reason: str, *, sleeping: bool, failure: str) -> bool:
+    """Return whether an allocation stopped with its paused deployment, and not on its own before that."""
+    if sleeping:
+        return stop_reason == STOPPED_FOR_SLEEP
+    return stop_reason in {STOPPED_FOR_SLEEP, STOPPED_FOR_SHUTDOWN, failure[:_STOP_REASON_MAX]}
+
+
+# Array.reason
+
+STORING_TASKS: Final = "its tasks are being stored"
+
+
+def is_storing_tasks(reason: str) -> bool:
+    """Return whether an array does not have all its tasks yet. Its `held_at` is then the time of the last batch."""
+    return reason == STORING_TASKS
+
+
+# Version.source
+
+COMPOSE_HEADER: Final = "# Translated from a compose file"
+
+
+def is_translated_from_compose(source: str) -> bool:
+    """Return whether the text of an ensemble was generated from a compose file."""
+    return source.startswith(COMPOSE_HEADER)
+
+
+# Invitation.note
+
+_HOST: Final = "host"
+
+
+def format_worker_invitation_note(name: str, *, host: bool) -> str:
+    """Return the note of a worker node's invitation. Nothing else may write it: a host gets the site's keys."""
+    return f"{_HOST if host else 'machine'} {name}".strip()
+
+
+def is_host_invitation(note: str) -> bool:
+    """Return whether a worker node's invitation is for a host."""
+    return note.partition(" ")[0] == _HOST
+
+
+# Notices in logs
+
+_LOST_LINES_MARKER: Final = b" not kept: "
+_GAP_MARKERS: Final = (b" skipped: ", _LOST_LINES_MARKER, b"... the log ends here: ")
+
+
+def is_lost_lines_notice(text: bytes) -> bool:
+    """Return whether a notice is about lines that are no longer stored. Such a notice is the first line of a log."""
+    return _LOST_LINES_MARKER in text
+
+
+def is_gap_notice(text: bytes) -> bool:
+    """Return whether a notice says that a part of the log is missing."""
+    return any(marker in text for marker in _GAP_MARKERS)

@@ -14,12 +14,12 @@ from django.db.models import F, QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.legacy_text import was_stopped_by_pause
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.publishing import transfer_publications
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
-from deployments.engine.rules.termination import ASLEEP, SHUT_DOWN
 from deployments.lifecycle.allocation.services.checkpoints import clear_interruption
 from deployments.lifecycle.allocation.services.wakeups import wake_nodes
 from deployments.lifecycle.chain.restarts import renew_deployment_waits
@@ -236,8 +236,14 @@ def start_ended_deployment(
         rows = list(deployment.allocations.select_related("node"))
         if deployment.paused and deployment.stopping and not chosen:
             # Allocations that somebody had stopped before stay stopped.
-            causes = {ASLEEP} if deployment.sleeping else {ASLEEP, SHUT_DOWN, deployment.failure[:120]}
-            rows = [row for row in rows if row.desired != Desired.STOP or row.desired_why in causes]
+            rows = [
+                row
+                for row in rows
+                if row.desired != Desired.STOP
+                or was_stopped_by_pause(
+                    row.desired_why, sleeping=deployment.sleeping, failure=deployment.failure
+                )
+            ]
             rows = rows if changed else _stop_and_exclude_failed_tasks(rows)
         unfinished = [row for row in rows if row.status != Status.COMPLETED]
         starting = unfinished if changed else unfinished or rows

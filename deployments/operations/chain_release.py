@@ -11,6 +11,7 @@ from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.models import Identity
+from capabilities.rules.legacy_text import is_storing_tasks
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.chain.predecessors import find_current_predecessor, get_end_time
 from deployments.lifecycle.chain.selectors import (
@@ -141,7 +142,7 @@ def _list_result_sources(work: ChainedWork) -> list[tuple[str, Allocation]]:
 def _lock_waiter(waiter: ChainedWork) -> ChainedWork | None:
     """Return the row of a waiter, locked until the transaction ends; None if it no longer waits."""
     row: ChainedWork | None = type(waiter).objects.select_for_update(no_key=True).filter(pk=waiter.pk).first()
-    storing = row is not None and row.reason == arrays.STORING
+    storing = row is not None and is_storing_tasks(row.reason)
     return row if not storing and list_waits_by_waiter(waiter.pk).exists() else None
 
 

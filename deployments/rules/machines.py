@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from capabilities.rules.legacy_text import OversizeHint, OversizeScope
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
-from deployments.rules.reasons import NONE_SO_LARGE, ReasonLine, build_reason_line, can_waiting_help
+from deployments.rules.reasons import ReasonLine, build_reason_line, can_waiting_help
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.problems import Problem
-from node.machine.rules.ledger import TOO_SMALL
 
 # The path of the warnings. They have no line, because the placement causes them and not the text.
 NODES: Final = "nodes"
@@ -62,20 +62,21 @@ def add_overall_reasons(
 
 def _flag_oversized_nodes(missing: Sequence[str], reasons: Sequence[ReasonLine]) -> list[ReasonLine]:
     """Return the reasons. Where every machine is too small for an ensemble node, their hints say that."""
-    if any(
-        reason["subject"] not in missing for reason in reasons
-    ):  # a site is silent, or the fault is another one
+    # A reason about something else, such as a site that did not answer, leaves open whether a larger machine exists.
+    if any(reason["subject"] not in missing for reason in reasons):
         return list(reasons)
-    small = {
-        (reason["subject"], reason["peer"]) for reason in reasons if reason["hint"].startswith(TOO_SMALL)
-    }
-    could_fit = {reason["subject"] for reason in reasons if (reason["subject"], reason["peer"]) not in small}
-    return [
-        reason
-        if reason["subject"] in could_fit
-        else reason | {"hint": reason["hint"].replace(TOO_SMALL, NONE_SO_LARGE)}
-        for reason in reasons
-    ]
+    parsed = [(reason, OversizeHint.parse(reason["hint"], OversizeScope.THIS_MACHINE)) for reason in reasons]
+    refused = {(reason["subject"], reason["peer"]) for reason in reasons}
+    too_small = {(reason["subject"], reason["peer"]) for reason, oversize in parsed if oversize}
+    could_fit = {ensemble_node for ensemble_node, _ in refused - too_small}
+    flagged: list[ReasonLine] = []
+    for reason, oversize in parsed:
+        if oversize and reason["subject"] not in could_fit:
+            hint = OversizeHint(OversizeScope.ALL_MACHINES, oversize.advice)
+            flagged.append(reason | {"hint": str(hint)})
+        else:
+            flagged.append(reason)
+    return flagged
 
 
 def _list_colocation_reasons(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TypedDict, cast
 
+from capabilities.rules.legacy_text import OversizeHint, OversizeScope, parse_shortage_causes
 from capabilities.rules.refusal import Reason
 
 # Marks a reason that an empty node would not give, or that depends on the time of day: waiting can help.
@@ -15,8 +16,6 @@ VOLUME_HERE = "volume.here"
 LENDING = "lending"
 # So begins the reason of a deployment in the queue.
 QUEUED_PREFIX = "queued: "
-# So begins the hint for a demand that no machine could meet, even if it were empty.
-NONE_SO_LARGE = "no machine is this large"
 
 
 class ReasonLine(TypedDict):
@@ -75,8 +74,10 @@ def describe_placement_failure(missing: Sequence[str], reasons: Sequence[ReasonL
         return f"not placed: no node answered for {nodes}"
     more = len(reasons) - 1
     rest = f" (and {more} more reason{'s' if more > 1 else ''})" if more else ""
-    never = f"; {NONE_SO_LARGE}" if reasons[0].get("hint", "").startswith(NONE_SO_LARGE) else ""
-    return f"not placed: {nodes}: {describe_reason(reasons[0])}{never}{rest}"
+    summary = describe_reason(reasons[0])
+    if oversize := OversizeHint.parse(reasons[0].get("hint", ""), OversizeScope.ALL_MACHINES):
+        summary += f"; {oversize.scope.value}"
+    return f"not placed: {nodes}: {summary}{rest}"
 
 
 def describe_shortage(reasons: Iterable[ReasonLine]) -> str:
@@ -88,7 +89,7 @@ def describe_shortage(reasons: Iterable[ReasonLine]) -> str:
             parts.append(reason.get("message", ""))
         elif needed and available and reason.get("check") != "draining":
             parts.append(f"{needed} wanted, {available} free")
-            parts.append(reason.get("message", "").partition("; ")[2])  # who or what has the rest
+            parts.append(parse_shortage_causes(reason.get("message", "")))
         else:
             parts.append(describe_reason(reason))
     return "; ".join(filter(None, dict.fromkeys(parts)))

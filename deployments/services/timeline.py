@@ -74,7 +74,7 @@ def retract_start_events(instance: Allocation) -> None:
     """
     lines = DeploymentEvent.objects.filter(deployment=instance.deployment_id)
     start = lines.filter(
-        allocation=instance, kind=EventKind.ALLOCATION, text__startswith=f"{instance} started"
+        allocation=instance, kind=EventKind.ALLOCATION, data__status=states.AllocationStatus.RUNNING
     ).last()
     if start is None:
         return

@@ -18,6 +18,7 @@ from capabilities import services
 from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
 from capabilities.key.rules.keys import PrivateKey
+from capabilities.rules.legacy_text import format_worker_invitation_note, is_host_invitation
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
@@ -38,8 +39,6 @@ from node.workers import rules
 from node.workers.selectors import NODE_LOST_TIMEOUT, find_listening_start, is_only_slow
 
 REDEEM = WORKER_REDEEM_CAPABILITY
-# The first word in the note of an invitation for a host. Only `invite_worker_node` writes the notes of these rows.
-HOST = "host"
 KEPT = timedelta(seconds=NUMBERS.expired_kept_s)
 
 
@@ -108,7 +107,7 @@ def invite_worker_node(
     with transaction.atomic():
         row = Invitation.objects.create(
             did=link.holder,
-            note=f"{HOST if host else 'machine'} {name}".strip(),
+            note=format_worker_invitation_note(name, host=host),
             offers=[REDEEM],
             created_by=call.invoker,
             expires_at=expires,
@@ -121,7 +120,7 @@ def invite_worker_node(
         record_node_event(
             call.node,
             "invitation",
-            f"invited a {HOST if host else 'worker node'} {name}".strip(),
+            f"invited a {'host' if host else 'worker node'} {name}".strip(),
             actor=call.invoker.did,
         )
     return row, link, list(shared_services["warnings"])
@@ -146,7 +145,7 @@ def issue_worker_credentials(call: Call, key: str) -> dict[str, str]:
             "redis_url": shared_services["redis_url"],
             "host_did": get_site_identity().did,
             "release": host_node().release,
-            **({"host": OUTSIDE.host_kit()} if row.note.partition(" ")[0] == HOST else {}),
+            **({"host": OUTSIDE.host_kit()} if is_host_invitation(row.note) else {}),
         },
         key,
         row.did,

@@ -20,6 +20,7 @@ from django.db import DatabaseError, close_old_connections
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.legacy_text import BID_LATE, BID_NOT_REQUESTED
 from capabilities.rules.refusal import Refusal
 from deployments.models import BidRequest
 from deployments.placement.bids.rules.sampling import EVERYBODY, BidTally, Wave, plan_next_wave, start_tally
@@ -83,7 +84,7 @@ def _request_from_all(
     raise_if_stopping()
     for did in late:
         rounds.record_unanswered_site(
-            request, did, rounds.UNASKED if futures[did].cancelled() else rounds.LATE
+            request, did, BID_NOT_REQUESTED if futures[did].cancelled() else BID_LATE
         )
 
 
@@ -215,7 +216,7 @@ def request_bids_from_site(request: BidRequest, peer: Peer) -> None:
             return
         left_s = rounds.compute_round_remaining_s(request)
         if left_s <= 0:
-            rounds.record_unanswered_site(request, peer.did, rounds.UNASKED)
+            rounds.record_unanswered_site(request, peer.did, BID_NOT_REQUESTED)
             return
         # End a little before the round does, so that it has the reason when no site answers.
         timeout_s = left_s * 0.9
@@ -235,12 +236,12 @@ def request_bids_from_site(request: BidRequest, peer: Peer) -> None:
     except Refusal as refusal:
         late = isinstance(refusal, Unreachable) and refusal.step == "answer"
         rounds.record_unanswered_site(
-            request, peer.did, f"{rounds.LATE}: {refusal.detail}" if late else refusal.detail
+            request, peer.did, f"{BID_LATE}: {refusal.detail}" if late else refusal.detail
         )
     except DatabaseError as error:
         # That is this site's own trouble, and says nothing about the other one.
         logger.warning("bids of %s: %s; it is asked again", peer, error)
-        rounds.record_unanswered_site(request, peer.did, rounds.UNASKED)
+        rounds.record_unanswered_site(request, peer.did, BID_NOT_REQUESTED)
     except Exception:
         logger.exception("bids of %s", peer)
         rounds.record_unanswered_site(request, peer.did, "its answer could not be used")

@@ -3,6 +3,8 @@
 A piece is (nanoseconds since the epoch, stream, bytes). Stream 1 is stdout, 2 is stderr, and 0 is a notice that the
 site adds about the log. A piece may hold many lines or a part of one. Its time is that of its first byte, or 0 if
 unknown.
+
+`legacy_text.is_gap_notice` recognises the notices about missing parts by their wording, also on other sites.
 """
 
 from __future__ import annotations
@@ -19,10 +21,6 @@ NOTICE = 0
 STREAM_NUMBERS = {"stdout": (1,), "stderr": (2,), "both": (1, 2)}
 LINE_MAX_BYTES = 65_536
 SECOND_NS = 1_000_000_000
-
-
-# Notices about missing parts of a log contain these words. Other sites look for them, so they must not change.
-MISSING = (b" skipped: ", b" not kept: ", b"... the log ends here: ")
 
 
 def build_log_notice(text: str) -> LogPiece:
@@ -43,16 +41,6 @@ def build_lost_notice(what: str) -> LogPiece:
 def build_broken_notice(reason: str) -> LogPiece:
     """Return the notice that the rest of the log cannot be read."""
     return build_log_notice(f"the log ends here: {reason}")
-
-
-def is_lost_lines_notice(text: bytes) -> bool:
-    """Return whether a notice is about lines that are no longer stored. Such a notice is the first line of a log."""
-    return MISSING[1] in text
-
-
-def is_gap_notice(text: bytes) -> bool:
-    """Return whether a notice says that a part of the log is missing."""
-    return any(words in text for words in MISSING)
 
 
 def split_off_notices(

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 from functools import partial
-from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.legacy_text import STOPPED_FOR_SHUTDOWN, STOPPED_FOR_SLEEP
 from deployments.engine.facts import CommitRefused, DeploymentFacts, RoundFailed
 from deployments.engine.plan import Action, Discard, Evict, Fail, Retire, Stop, Suspend, WriteOff
 from deployments.engine.rules import earlier_releases, placement, wording
@@ -27,9 +27,6 @@ from deployments.rules.reasons import (
 )
 from deployments.rules.states import WANTED, AllocationStatus, Desired, Interruption, Status
 from node.pages.rules.formats import format_time_span
-
-ASLEEP: Final = "the deployment sleeps"
-SHUT_DOWN: Final = "the deployment is shut down"
 
 
 def end_disallowed_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -190,7 +187,7 @@ def _check_placement(facts: DeploymentFacts, now: datetime) -> Fail | None:
 
 def stop_all_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     """Stop every instance."""
-    reason = ASLEEP if facts.asleep else facts.failure or SHUT_DOWN
+    reason = STOPPED_FOR_SLEEP if facts.asleep else facts.failure or STOPPED_FOR_SHUTDOWN
     wanted = [
         instance
         for instance in facts.instances

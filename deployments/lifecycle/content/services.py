@@ -14,6 +14,7 @@ from enum import Enum, auto
 from uuid import UUID
 
 from capabilities.models import Identity
+from capabilities.rules.legacy_text import is_translated_from_compose
 from deployments.lifecycle.content.files import BundleComparer
 from deployments.lifecycle.content.legacy_form import (
     adds_only_conditions,
@@ -36,7 +37,6 @@ from deployments.rules.states import Desired
 from deployments.rules.versions import IN_PLACE_FIELDS, normalize_immutable_fields
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble, NodeSpec
 from deployments.spec.ensemble.secrets import list_allocation_secrets
-from deployments.spec.translate.compose import HEAD
 from deployments.storage.image.rules import PinnedImage
 from deployments.storage.secret.issued_values import list_changed_secrets
 
@@ -103,7 +103,7 @@ def assign_revisions(
         replace(ensemble, allocations=specs, nodes=wanted.nodes),
         load_version_ensemble(deployment.version_id),
     )
-    if adds_only_conditions(next_ensemble, before) and deployment.source.startswith(HEAD):
+    if adds_only_conditions(next_ensemble, before) and is_translated_from_compose(deployment.source):
         return RevisedEnsemble(before, causes)
     return RevisedEnsemble(next_ensemble, causes)
 
@@ -158,7 +158,7 @@ class RevisionBuilder:
             for name, spec in ensemble.allocations.items()
         }
         alike = replace(ensemble, allocations=specs)
-        if source.startswith(HEAD) and self._triggers is not ChangeTriggers.EARLIER_IMAGE:
+        if is_translated_from_compose(source) and self._triggers is not ChangeTriggers.EARLIER_IMAGE:
             if len(self._machines) < 2 or any(map(has_legacy_form, before.allocations.values())):
                 alike = keep_legacy_nodes(alike, before)
             alike = keep_legacy_form(alike, before)
@@ -185,7 +185,7 @@ class RevisionBuilder:
     def _reuse_files_and_pin(self, spec: AllocationSpec, old: AllocationSpec, source: str) -> AllocationSpec:
         old_workload = old.workload
         workload = self._files.reuse_identical_bundles(spec.workload, old_workload)
-        if source.startswith(HEAD) and self._triggers is not ChangeTriggers.EARLIER_IMAGE:
+        if is_translated_from_compose(source) and self._triggers is not ChangeTriggers.EARLIER_IMAGE:
             workload = (
                 keep_legacy_files(
                     replace(spec, workload=keep_image_pin(workload, old_workload, source)), old, self._files

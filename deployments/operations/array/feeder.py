@@ -16,6 +16,7 @@ from django.db.models import Q, QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.legacy_text import is_storing_tasks
 from capabilities.rules.refusal import Refusal
 from deployments.access.sharing.teams import require_owner_permission
 from deployments.models import Array, ArrayTask, Deployment
@@ -24,7 +25,6 @@ from deployments.operations.array.rules.progress import format_task_counts
 from deployments.operations.array.rules.tasks import build_task_ensemble, format_task_name
 from deployments.operations.array.rules.tries import count_free_task_slots
 from deployments.operations.array.services import (
-    STORING,
     WATCH_STEP,
     broadcast_array_change,
     lock_array,
@@ -53,7 +53,7 @@ def advance_array(key: str, has_pending_output: PendingOutputCheck, now: datetim
         array = lock_array(key)
         if array is None or array.ended:
             return
-        if array.reason == STORING:
+        if is_storing_tasks(array.reason):
             if now - (array.held_at or now) > timedelta(seconds=NUMBERS.deployment_deadline_s):
                 array.delete()  # the process that stored it has died, and nobody was told of the array
             return

@@ -15,6 +15,7 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
 from capabilities.rules.full_disk import require_free_disk
+from capabilities.rules.legacy_text import STORING_TASKS, is_storing_tasks
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.lifecycle.chain.restarts import renew_array_waits
@@ -46,8 +47,6 @@ COUNTED: Final = (TaskState.RUNNING, TaskState.DONE, TaskState.FAILED, TaskState
 WATCH_STEP: Final = timedelta(seconds=5)
 
 TASK_BATCH_SIZE = 1_000
-# The reason of an array that does not have all its tasks yet. `held_at` says when it got the last ones.
-STORING = "its tasks are being stored"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,7 +101,7 @@ def submit_array(
             agreed=options.agreed,
             total=len(tasks.lines),
             created_at=now,
-            reason=STORING,
+            reason=STORING_TASKS,
             held_at=now,
             awaits=True if waits else None,
             name_owners=name_owners.document(),
@@ -123,7 +122,7 @@ def submit_array(
 def _store_tasks(array: Array, tasks: Sequence[tuple[int, str]], *, last: bool) -> None:
     """Store a portion of a new array's tasks. The array starts with the last one."""
     array.reason, array.held_at = (
-        (describe_unmet_waits(array.waits.all()), None) if last else (STORING, timezone.now())
+        (describe_unmet_waits(array.waits.all()), None) if last else (STORING_TASKS, timezone.now())
     )
     if not Array.objects.filter(pk=array.pk).update(reason=array.reason, held_at=array.held_at):
         raise Refusal(
@@ -157,8 +156,10 @@ def lock_array(key: str) -> Array | None:
 def _lock_stored_array(array: Array) -> Array:
     if (row := lock_array(array.pk)) is None:
         raise not_found("array", array.name)
-    if row.reason == STORING:
-        raise Refusal("array_not_ended", f"{row.name}: {STORING}", status=409, hint="try again in a moment")
+    if is_storing_tasks(row.reason):
+        raise Refusal(
+            "array_not_ended", f"{row.name}: {STORING_TASKS}", status=409, hint="try again in a moment"
+        )
     return row
 
 

@@ -74,11 +74,14 @@ class GuestPermissions:
     def enforce(self, written: Ensemble, completed: Ensemble) -> Ensemble:
         """Return the `completed` ensemble without needless logins. Raise Refusal if it reaches too far."""
         ensemble = self._remove_new_logins(written, completed)
-        forbidden = {
-            f"{asset.kind} {asset.name}": path
+        forbidden_assets = {
+            asset: path
             for asset, path in collect_used_assets(ensemble, self._dockerfile).items()
             if asset not in self._granted and not self._is_unrestricted(asset)
-        } | dict((*self._iter_foreign_unnamed_volumes(ensemble), *self._iter_moves(ensemble)))
+        }
+        forbidden = {f"{asset.kind} {asset.name}": path for asset, path in forbidden_assets.items()}
+        forbidden.update(self._iter_foreign_unnamed_volumes(ensemble))
+        forbidden.update(self._iter_moves(ensemble))
         if not forbidden:
             return ensemble
         name, owner = self._deployment.name, self._owner
@@ -87,7 +90,7 @@ class GuestPermissions:
             for label, path in forbidden.items()
         )
         hint = f"ask {owner} to apply this version"
-        if any(label.startswith(AssetKind.VOLUME) for label in forbidden):
+        if any(asset.kind is AssetKind.VOLUME for asset in forbidden_assets):
             hint += f"; you may add new volumes whose names begin with {name}_"
         raise Refusal(
             "not_authorized",

@@ -25,7 +25,7 @@ from deployments.placement.bids.services.rounds import select_sites_for_bids
 from deployments.placement.plan.services import request_preview_bids, send_bid_request
 from deployments.placement.pool.messages import PoolGpus, PoolMachine, PoolSite
 from deployments.spec.ensemble import parse_ensemble
-from node.capability.rules.money import FREE, InvalidSettingError, Rates
+from node.capability.rules.money import InvalidSettingError, Rates
 from node.models import Node, Peer
 from node.peers.selectors.names import SiteNames
 from node.peers.services.remote_nodes import choose_remote_node_name
@@ -110,8 +110,10 @@ def _build_lent_machine(name: str, response: BidResponse) -> PoolMachine:
 def _format_price(terms: BidTerms) -> str:
     if terms.contract:
         return "as in the contract"
+    if not (terms.rates or terms.price):
+        return ""
     try:
-        description = Rates.parse(rates).words if (rates := terms.rates or terms.price) else FREE
+        rates = Rates.parse(terms.rates or terms.price)
     except InvalidSettingError:
         return "not readable"
-    return "" if description == FREE else description
+    return "" if rates.is_free else rates.words

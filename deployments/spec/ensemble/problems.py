@@ -107,12 +107,18 @@ def join_field_path(path: str, key: str | int) -> str:
     return f"{path}.{key}" if path else key
 
 
+def find_close_match(word: str, candidates: Iterable[str]) -> str | None:
+    """Return the candidate that `word` most likely misspells, ignoring case."""
+    words = sorted(candidates)
+    close = get_close_matches(word[:80].lower(), [name.lower() for name in words[:1000]], n=1, cutoff=0.6)
+    return next((name for name in words if name.lower() in close), None)
+
+
 def suggest_close_match(word: str, candidates: Iterable[str]) -> str:
     """Return `did you mean ...?` when a known word is close, else the known words (up to 12)."""
     words = sorted(candidates)
-    close = get_close_matches(word[:80].lower(), [name.lower() for name in words[:1000]], n=1, cutoff=0.6)
-    if close:
-        return f"did you mean {next(name for name in words if name.lower() == close[0])}?"
+    if (match := find_close_match(word, words)) is not None:
+        return f"did you mean {match}?"
     if not words:
         return ""
     return f"known: {', '.join(words[:12])}{', ...' if len(words) > 12 else ''}"

@@ -10,6 +10,7 @@ from itertools import accumulate
 from typing import Protocol
 
 from capabilities.config.numbers import NUMBERS, Numbers
+from capabilities.rules.legacy_text import COMPOSE_HEADER
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.model import EXTERNAL_VOLUMES, NETWORK_VOLUMES
 from deployments.spec.ensemble.parse import parse_ensemble
@@ -58,7 +59,6 @@ from deployments.spec.translate.yaml_writer import (
     format_yaml_lines,
 )
 
-HEAD = "# Translated from a compose file"
 # Every service is alone in a profile that has this before its name. No profile of a file can have a colon.
 SERVICE_PROFILE_PREFIX = "service:"
 
@@ -263,7 +263,7 @@ def _sort_problems(problems: list[Problem]) -> tuple[Problem, ...]:
 
 def _format_header(notes: TranslationNotes) -> list[str]:
     return [
-        f"{HEAD} by {DMS} translate.",
+        f"{COMPOSE_HEADER} by {DMS} translate.",
         "#",
         *format_comment_block(
             "Not carried over, or not as it was written:", _sort_problems(notes.not_carried)

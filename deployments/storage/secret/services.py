@@ -25,7 +25,7 @@ from capabilities.services import get_scoped_deployment_id
 from deployments.models import Allocation, AllocationSecrets, Secret
 from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.problems import suggest_close_match
+from deployments.spec.ensemble.problems import find_close_match
 from deployments.spec.ensemble.secrets import (
     NAME,
     decode_secret_text,
@@ -138,9 +138,10 @@ def _explain_missing(name: str, usable: UsableSecrets, path: str) -> Reason:
         )
     team, _, last = name.rpartition("/")
     command = f"{DMS} secret set {last[:100]}" + (f" --team {team}" if team else "")
-    near = suggest_close_match(name, usable.found) if usable.found else ""
-    near = f"{near}; " if near.startswith("did you mean") else ""
-    return Reason("secret", f"there is no secret {name[:100]!r}", path, hint=f"{near}set it: {command}")
+    hint = f"set it: {command}"
+    if similar_name := find_close_match(name, usable.found):
+        hint = f"did you mean {similar_name}?; {hint}"
+    return Reason("secret", f"there is no secret {name[:100]!r}", path, hint=hint)
 
 
 def add_registry_logins(owner: Identity, ensemble: Ensemble) -> Ensemble:

@@ -14,9 +14,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any
 
+from capabilities.rules.legacy_text import is_lost_lines_notice
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE, TEXT, Frame
-from deployments.access.logs.text import is_lost_lines_notice
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.client import Client
 from dmsweb.cli.common.output import LogSanitizer

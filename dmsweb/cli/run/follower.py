@@ -7,9 +7,9 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
+from capabilities.rules.legacy_text import is_gap_notice
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE
-from deployments.access.logs.text import is_gap_notice
 from dmsweb.cli.common.client import Client
 
 if TYPE_CHECKING:

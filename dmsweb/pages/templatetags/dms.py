@@ -17,8 +17,8 @@ from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
 from capabilities.people.services import list_team_ids
+from capabilities.rules.legacy_text import OversizeHint, OversizeScope
 from deployments.models import Deployment
-from deployments.rules.reasons import NONE_SO_LARGE
 from deployments.selectors import describe_access_denial, visible_to
 from dmsweb.pages.rules import compute_lifetime_bar_length
 from dmsweb.pages.wording.rendering import LONG_ID, render_hint_html, render_hint_text
@@ -151,7 +151,10 @@ def ungrouped(text: str, groups: Container[str]) -> str:
 @stringfilter
 def after(advice: str, reason: str) -> str:
     """Leave out the beginning of a hint if the reason above it says the same."""
-    return advice.removeprefix(f"{NONE_SO_LARGE}: ") if NONE_SO_LARGE in reason else advice
+    if OversizeScope.ALL_MACHINES.value not in reason:
+        return advice
+    oversize = OversizeHint.parse(advice, OversizeScope.ALL_MACHINES)
+    return oversize.advice if oversize else advice
 
 
 @register.filter

@@ -130,6 +130,11 @@ class Rates:
         return Money(Decimal(_format_trimmed(total)), self.currency)
 
     @property
+    def is_free(self) -> bool:
+        """Whether every rate is zero."""
+        return not any(getattr(self, name) for name in PARTS)
+
+    @property
     def words(self) -> str:
         """The rates for people: `0.02 EUR per core, 0.40 EUR per GPU`. `Rates.parse` reads them."""
         parts = [

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, TypedDict, cast
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.legacy_text import OversizeHint, OversizeScope, append_shortage_cause
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from node.machine.rules.gpu_choice import GpuSupply
@@ -32,8 +33,6 @@ from node.machine.rules.resources import (
 )
 
 NOTHING: Final = Resources()
-# So begins the hint for a demand that the empty machine could not meet either.
-TOO_SMALL: Final = "this machine is too small"
 # Resources that can be split in any way, unlike GPUs.
 UNITS: Final = ("cpu_centicores", "ram_bytes", "disk_bytes")
 # These hold disk space without a line in the ledger. Each comes with the command that shows it.
@@ -217,10 +216,10 @@ def _mark_lasting_gaps(
             return gap
         ask_less = f"ask for {lasting.available} or less"
         if gap.path in beyond_machine:
-            return replace(gap, hint=f"{TOO_SMALL}: {ask_less}")
+            return replace(gap, hint=str(OversizeHint(OversizeScope.THIS_MACHINE, ask_less)))
         return replace(
             gap,
-            message=f"{gap.message}; the machine has enough, but its offer does not",
+            message=append_shortage_cause(gap.message, "the machine has enough, but its offer does not"),
             hint=f"its owner can offer more with {DMS} machines onboard --{lasting.check}; or {ask_less}",
         )
 
@@ -255,12 +254,14 @@ def annotate_queue_gaps(
     missing = {reason.check: reason for reason in gaps_without_queue}
     return tuple(
         missing.get(gap.check)
-        or replace(gap, message=f"{gap.message}; the rest is kept for {whom}", hint=hint)
+        or replace(gap, message=append_shortage_cause(gap.message, f"the rest is kept for {whom}"), hint=hint)
         for gap in gaps
     )
 
 
-def list_headroom_gaps(headroom: Headroom, need: Resources) -> tuple[Reason, ...]:
+def list_headroom_gaps(
+    headroom: Headroom, need: Resources, *, title: str = "no capacity left on the hardware"
+) -> tuple[Reason, ...]:
     """Return a reason each for RAM and disk when the machine itself has too little free now."""
     have = Resources(
         need.cpu_centicores,
@@ -271,7 +272,7 @@ def list_headroom_gaps(headroom: Headroom, need: Resources) -> tuple[Reason, ...
         replace(
             reason,
             check=f"machine.{reason.check}",
-            message=f"no capacity left on the hardware: {reason.message}",
+            message=f"{title}: {reason.message}",
             hint=f"other programs on this machine use the rest; {reason.hint}",
         )
         for reason in list_quantity_gaps(have, need)
@@ -290,7 +291,7 @@ def _annotate_disk_gap(gap: Reason, view: LedgerView) -> Reason:
     commands = ", ".join(STORED[name] for name in held)
     return replace(
         gap,
-        message=f"{gap.message}; {sizes}",
+        message=append_shortage_cause(gap.message, sizes),
         hint=f"delete {names} that nobody needs ({commands}), or {gap.hint}",
     )
 

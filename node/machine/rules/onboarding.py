@@ -197,10 +197,9 @@ def _list_limit_violations(
 
 def _list_high_usage_reasons(amount: Resources, headroom: Headroom) -> tuple[Reason, ...]:
     # Disk has a limit of its own, which is stricter than what is free.
-    gaps = list_headroom_gaps(replace(headroom, disk_bytes=None), amount)
-    reasons = [
-        replace(gap, message=f"machine has high usage: {gap.message.partition(': ')[2]}") for gap in gaps
-    ]
+    reasons = list(
+        list_headroom_gaps(replace(headroom, disk_bytes=None), amount, title="machine has high usage")
+    )
     for gpu in amount.gpus:
         free = headroom.gpu_vram_bytes.get(gpu.identity, gpu.vram_bytes)
         if free < gpu.vram_bytes and not gpu.is_offered_whole:

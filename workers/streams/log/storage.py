@@ -17,8 +17,9 @@ from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
+from capabilities.rules.legacy_text import is_gap_notice
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import NOTICE, LogPiece, is_gap_notice
+from deployments.access.logs.text import NOTICE, LogPiece
 from deployments.models import Allocation
 from deployments.storage.secret.services import load_secret_masks
 from node.workers.locks import hold_file_lock

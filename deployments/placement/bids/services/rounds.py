@@ -14,6 +14,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
+from capabilities.rules.legacy_text import is_bid_timeout
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
 from deployments.billing.cost.services.coverage import ContractCoverage, ContractProviders
@@ -61,8 +62,6 @@ REQUEST = "/dms/deployment/request"
 COLLECT = "workers.tasks.rounds.collect"
 EXCLUDED = "the ensemble excludes it"
 OWN_MACHINES = "`failure_recovery: restore` works only on the machines of this site"
-LATE = "it has not answered in time"
-UNASKED = "this site was too busy to ask it in time"
 PLACING_STATUSES = (states.PREPARING, states.UPDATING)
 
 
@@ -83,13 +82,12 @@ def open_round(
     """
     # Before the second round, no site can have refused or lost anything.
     excluded_sites = list_excluded_sites(deployment) if deployment.attempt > 1 else {}
+    # The request for a standby excludes the sites that already have the ensemble node, which needs no explanation.
     target_sites, skipped_sites = select_sites_for_bids(
-        requested, (_list_sites_without_parts() if standby else {}) | excluded_sites
+        requested,
+        (_list_sites_without_parts() if standby else {}) | excluded_sites,
+        report_excluded=not standby,
     )
-    if standby:
-        skipped_sites = {
-            did: reason for did, reason in skipped_sites.items() if reason != EXCLUDED
-        }  # it is there already
     stays_open = target_sites or (skipped_sites and OUTSIDE.network is not None and is_p2p_host_up())
     own_only = resolve_deployment_sites(deployment).own_only if target_sites or skipped_sites else ""
     if own_only:
@@ -215,11 +213,15 @@ def _list_peers() -> list[Peer]:
 
 
 def select_sites_for_bids(
-    requested: RequestedEnsemble, without: Mapping[str, str] = MappingProxyType({})
+    requested: RequestedEnsemble,
+    without: Mapping[str, str] = MappingProxyType({}),
+    *,
+    report_excluded: bool = True,
 ) -> tuple[list[str], dict[str, str]]:
     """Return the DIDs of the sites to ask, and for each other known site the reason why it is not asked.
 
-    `without` names sites to leave out, each with the reason.
+    `without` names sites to leave out, each with the reason. Sites that the request itself excludes get a reason
+    only with `report_excluded`.
     """
     if not (peers := _list_peers()):
         return [], {}
@@ -236,7 +238,8 @@ def select_sites_for_bids(
         if "" not in pins and not pins & ids:
             continue
         if ids <= requested.excluded:
-            skipped_sites[peer.did] = EXCLUDED
+            if report_excluded:
+                skipped_sites[peer.did] = EXCLUDED
         elif not pins & ids and all(node.restores for node in requested.nodes if not node.peer):
             skipped_sites[peer.did] = OWN_MACHINES
         elif peer.did in without:
@@ -410,7 +413,7 @@ def record_unanswered_site(request: BidRequest, did: str, reason: str) -> None:
 
 def list_late_sites(request: BidRequest) -> list[str]:
     """Return the sites for which a round was too short. They have not refused."""
-    return [did for did, reason in request.unanswered.items() if reason.startswith((LATE, UNASKED))]
+    return [did for did, reason in request.unanswered.items() if is_bid_timeout(reason)]
 
 
 def list_previously_late_sites(request: BidRequest) -> list[str]:

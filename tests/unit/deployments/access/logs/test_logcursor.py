@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from capabilities.rules.legacy_text import is_gap_notice
 from deployments.access.logs.cursor import (
     MARK_NS,
     SECOND_NS,
@@ -19,7 +20,7 @@ from deployments.access.logs.cursor import (
     pack_log_pieces,
     unpack_log_pieces,
 )
-from deployments.access.logs.text import LogPiece, is_gap_notice
+from deployments.access.logs.text import LogPiece
 from tests.support.examples import examples
 from workers.executors.process import shim
 
