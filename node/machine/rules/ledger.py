@@ -1,8 +1,8 @@
 """The rules of the ledger: what is free in it and on the machine, and which demands fit.
 
 A commit must fit twice: in what the ledger has free, and in the memory, disk and VRAM that other programs leave free
-on the machine. Cores can be shared, so a busy machine refuses no commit; its bids only rank lower. A refusal names
-every gap of every item with numbers.
+on the machine. Cores can be shared, so a busy machine refuses no commit; its bids only rank lower. A gap is a failed
+check with the needed and the available amount; a refusal lists all of them.
 """
 
 from __future__ import annotations
@@ -33,9 +33,11 @@ from node.machine.rules.resources import (
 )
 
 NOTHING: Final = Resources()
+# Sorts a GPU request that names no amount of VRAM before all that do.
+_WHOLE_GPU_WEIGHT: Final = 1 << 62
 # Resources that can be split in any way, unlike GPUs.
 UNITS: Final = ("cpu_centicores", "ram_bytes", "disk_bytes")
-# These hold disk space without a line in the ledger. Each comes with the command that shows it.
+# These hold disk space without a reservation. Each comes with the command that shows it.
 STORED: Final = {
     "volumes": f"{DMS} volume list",
     "images": f"{DMS} image list",
@@ -45,13 +47,20 @@ STORED: Final = {
 
 @dataclass(frozen=True, slots=True)
 class LedgerItem:
-    """The demand of one allocation. `dynamic_ports`: how many ports the node chooses. `port_names`: their names, which
-    lead to the same ports each time. `own`: for people of the node's own site, who may use other ports.
+    """The resources and ports that one allocation requests.
 
-    The rest concerns other lines of its deployment. `former_ports`: the numbers that it prefers, or 0. `shares`: the
-    lines whose ports it may have, too. `replaces`: its outdated lines. `beside`: it may run while those do.
-    `follows`: outdated lines whose end it awaits in any case. `former_gpus`: those of its last attempt, which it
-    prefers, because a kept container cannot get others.
+    `dynamic_ports`: how many ports the node chooses.
+    `port_names`: the names of the dynamic ports. The same name gets the same port each time.
+    `own`: the owner belongs to the node's own site, and so may use other ports than guests.
+
+    The other fields relate it to existing reservations of its deployment:
+
+    `former_ports`: the port numbers that it prefers; 0 for no preference.
+    `shares`: the reservations whose ports it may use too.
+    `replaces`: its outdated reservations.
+    `beside`: it may run at the same time as those that it replaces.
+    `follows`: outdated reservations that must be released first, even if there is enough capacity.
+    `former_gpus`: the GPUs of its last attempt. It prefers them, because a kept container cannot get others.
     """
 
     allocation_id: str
@@ -72,7 +81,7 @@ class LedgerItem:
 class LedgerGrant:
     """The grant for one allocation: its resources with the chosen GPUs, and its ports, static ones first.
 
-    `lenders`: the outdated lines of its deployment that have to end before it starts.
+    `lenders`: the outdated reservations of its deployment that must be released before it starts.
     """
 
     resources: Resources
@@ -111,12 +120,14 @@ class LedgerDocument(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class LedgerView:
-    """The ledger of one node at one moment. `used_by_others`: what other programs on the machine use.
+    """A snapshot of one node's ledger.
 
-    `volumes`: the disk space in volumes, less the part that is charged to running allocations because they wrote it.
-    `images`: the disk space in container images that the site has pulled. `spare_bytes`: the part of `free` that is
-    still in unused images, which the node deletes when it needs their room. `over_ram_bytes`: the memory that workloads
-    use beyond their reservations, and lose to new ones. `kept_containers`: the files in ended containers that stay.
+    `used_by_others`: what other programs on the machine use.
+    `volumes`: the disk space in volumes, less what is charged to the running allocations that wrote it.
+    `images`: the disk space in container images that the site has pulled.
+    `spare_bytes`: the part of `free` that is in unused images, which the node deletes when it needs the space.
+    `over_ram_bytes`: the memory that workloads use beyond their reservations. New reservations may take it.
+    `kept_containers`: the disk space in stopped containers that are kept for a restart.
     `hardware`: all that the machine has, offered or not.
     """
 
@@ -134,12 +145,12 @@ class LedgerView:
 
     @property
     def stored_bytes(self) -> int:
-        """The disk space that is held without a line: by volumes, images and kept containers."""
+        """The disk space that is used without a reservation: by volumes, images and kept containers."""
         return sum(getattr(self, name).disk_bytes for name in STORED)
 
     @property
     def held_gpus(self) -> tuple[Gpu, ...]:
-        """The portions that are committed or allocated."""
+        """The GPU portions that are committed or allocated."""
         return (*self.committed.gpus, *self.allocated.gpus)
 
     def view(self) -> LedgerDocument:
@@ -157,46 +168,56 @@ def build_ledger_view(
     images_bytes: int = 0,
     kept_bytes: int = 0,
 ) -> LedgerView:
-    """Return the ledger with these lines. Raise ShortageError when they promise more than is onboarded.
+    """Return the ledger with these reservations. Raise ShortageError if they exceed what is onboarded.
 
     Volumes and images may hold more than the rest: they grow while jobs run, and the owner may reduce the offer.
     """
     committed_sum, allocated_sum = sum_resource_amounts(committed), sum_resource_amounts(allocated)
     free = subtract_resources(onboarded, add_resources(committed_sum, allocated_sum))
     free = replace(free, disk_bytes=max(0, free.disk_bytes - volumes_bytes - images_bytes - kept_bytes))
-    volumes, images = Resources(disk_bytes=volumes_bytes), Resources(disk_bytes=images_bytes)
-    view = LedgerView(onboarded, committed_sum, allocated_sum, free, used_by_others, volumes, images)
-    return replace(view, kept_containers=Resources(disk_bytes=kept_bytes))
+    return LedgerView(
+        onboarded=onboarded,
+        committed=committed_sum,
+        allocated=allocated_sum,
+        free=free,
+        used_by_others=used_by_others,
+        volumes=Resources(disk_bytes=volumes_bytes),
+        images=Resources(disk_bytes=images_bytes),
+        kept_containers=Resources(disk_bytes=kept_bytes),
+    )
 
 
 def assign_resources(
     view: LedgerView, items: Sequence[LedgerItem], headroom: Headroom = UNKNOWN_HEADROOM
 ) -> dict[str, Resources]:
-    """Return the resources for each item, with chosen GPUs. Raise ShortageError with every reason when one does not
-    fit."""
-    reasons: dict[Reason, None] = {}
+    """Return the resources, with the chosen GPUs, by allocation id.
+
+    Raise ShortageError with every reason unless all items fit together.
+    """
+    reasons: list[Reason] = []
     for item in items:
-        traits = compare_resources(view.onboarded, replace(NOTHING, traits=item.resources.traits))
-        reasons.update(dict.fromkeys(traits.reasons))
-    portions, missing = _choose_gpu_portions(view, items, headroom)
+        reasons += compare_resources(view.onboarded, Resources(traits=item.resources.traits)).reasons
+    # GPUs are chosen before the sum is taken, because one with unified memory adds to the RAM that is needed.
+    portions, gpu_gaps = _choose_gpu_portions(view, items, headroom)
     assigned = {
         item.allocation_id: _apply_gpu_portions(item.resources, portions.get(item.allocation_id, ()))
         for item in items
     }
     total = sum_resource_amounts([replace(amount, gpus=()) for amount in assigned.values()])
-    short = [_annotate_disk_gap(gap, view) for gap in list_quantity_gaps(view.free, total)]
-    short += list_headroom_gaps(headroom, total)
-    reasons.update(dict.fromkeys(_mark_lasting_gaps(short, view, headroom, total)))
-    reasons.update(dict.fromkeys(missing))
+    quantity_gaps = [_annotate_disk_gap(gap, view) for gap in list_quantity_gaps(view.free, total)]
+    quantity_gaps += list_headroom_gaps(headroom, total)
+    reasons += _annotate_permanent_gaps(quantity_gaps, view, headroom, total)
+    reasons += gpu_gaps
     if reasons:
-        raise ShortageError(tuple(reasons))
+        distinct_reasons = tuple(dict.fromkeys(reasons))
+        raise ShortageError(distinct_reasons)
     return assigned
 
 
-def _mark_lasting_gaps(
+def _annotate_permanent_gaps(
     gaps: Sequence[Reason], view: LedgerView, headroom: Headroom, need: Resources
 ) -> list[Reason]:
-    """Return the gaps. Those that neither waiting nor deleting can close say whether a larger offer would."""
+    """Where the need exceeds the whole offer, add to the gap whether the owner could offer enough."""
     if not gaps:
         return []
     disk_bytes = view.hardware.disk_bytes
@@ -210,20 +231,20 @@ def _mark_lasting_gaps(
     beyond_offer = {gap.path: gap for gap in list_quantity_gaps(view.onboarded, need)}
     beyond_machine = {gap.path for gap in list_quantity_gaps(largest_offer, need)}
 
-    def mark(gap: Reason) -> Reason:
-        lasting = beyond_offer.get(gap.path)
-        if lasting is None:
+    def annotate(gap: Reason) -> Reason:
+        offer_gap = beyond_offer.get(gap.path)
+        if offer_gap is None:
             return gap
-        ask_less = f"ask for {lasting.available} or less"
+        ask_less = f"ask for {offer_gap.available} or less"
         if gap.path in beyond_machine:
             return replace(gap, hint=str(OversizeHint(OversizeScope.THIS_MACHINE, ask_less)))
         return replace(
             gap,
             message=append_shortage_cause(gap.message, "the machine has enough, but its offer does not"),
-            hint=f"its owner can offer more with {DMS} machines onboard --{lasting.check}; or {ask_less}",
+            hint=f"its owner can offer more with {DMS} machines onboard --{offer_gap.check}; or {ask_less}",
         )
 
-    return [mark(gap) for gap in gaps]
+    return [annotate(gap) for gap in gaps]
 
 
 def _apply_gpu_portions(need: Resources, portions: tuple[Gpu, ...]) -> Resources:
@@ -247,23 +268,26 @@ def list_capacity_gaps(
 def annotate_queue_gaps(
     gaps: Sequence[Reason], gaps_without_queue: Sequence[Reason], whom: str, hint: str
 ) -> tuple[Reason, ...]:
-    """Return the gaps, where those that are not in `gaps_without_queue` say for `whom` the rest is kept.
+    """Add to each gap that only the queue causes for `whom` the capacity is set aside.
 
-    `gaps_without_queue`: what would be missing if nobody waited in the queue.
+    `gaps_without_queue`: what would be missing if the queue were empty. These replace the gaps of the same check.
     """
-    missing = {reason.check: reason for reason in gaps_without_queue}
-    return tuple(
-        missing.get(gap.check)
-        or replace(gap, message=append_shortage_cause(gap.message, f"the rest is kept for {whom}"), hint=hint)
-        for gap in gaps
-    )
+    gaps_by_check = {gap.check: gap for gap in gaps_without_queue}
+    annotated = []
+    for gap in gaps:
+        if gap.check in gaps_by_check:
+            annotated.append(gaps_by_check[gap.check])
+        else:
+            message = append_shortage_cause(gap.message, f"the rest is kept for {whom}")
+            annotated.append(replace(gap, message=message, hint=hint))
+    return tuple(annotated)
 
 
 def list_headroom_gaps(
     headroom: Headroom, need: Resources, *, title: str = "no capacity left on the hardware"
 ) -> tuple[Reason, ...]:
     """Return a reason each for RAM and disk when the machine itself has too little free now."""
-    have = Resources(
+    available = Resources(
         need.cpu_centicores,
         need.ram_bytes if headroom.ram_bytes is None else headroom.ram_bytes,
         need.disk_bytes if headroom.disk_bytes is None else headroom.disk_bytes,
@@ -275,7 +299,7 @@ def list_headroom_gaps(
             message=f"{title}: {reason.message}",
             hint=f"other programs on this machine use the rest; {reason.hint}",
         )
-        for reason in list_quantity_gaps(have, need)
+        for reason in list_quantity_gaps(available, need)
     )
 
 
@@ -299,7 +323,10 @@ def _annotate_disk_gap(gap: Reason, view: LedgerView) -> Reason:
 def credit_kept_container_bytes(
     view: LedgerView, headroom: Headroom, own_bytes: int
 ) -> tuple[LedgerView, Headroom]:
-    """Return what is free for allocations whose kept containers hold `own_bytes`: their new lines will cover those."""
+    """Return the capacity for allocations that resume kept containers of size `own_bytes`.
+
+    Their new reservations include that space, so it must not be counted twice.
+    """
     view = replace(view, kept_containers=Resources(disk_bytes=view.kept_containers.disk_bytes - own_bytes))
     taken = view.committed.disk_bytes + view.allocated.disk_bytes + view.stored_bytes
     free = replace(view.free, disk_bytes=max(0, view.onboarded.disk_bytes - taken))
@@ -320,71 +347,86 @@ def set_aside_capacity(
     The items keep as much of each resource as they need and as is free. While GPUs are missing, they keep all GPUs:
     which of them will fit is known only when they are free.
     """
-    want = sum_resource_amounts([replace(item.resources, gpus=()) for item in items])
-    ram_bytes = want.ram_bytes
-    gpus, vram = view.free.gpus, dict(headroom.gpu_vram_bytes)
+    demand = sum_resource_amounts([replace(item.resources, gpus=()) for item in items])
+    ram_bytes = demand.ram_bytes
+    free_gpus = view.free.gpus
+    free_vram = dict(headroom.gpu_vram_bytes)
     if any(item.resources.gpus for item in items):
-        portions, missing = _choose_gpu_portions(view, items, headroom)
+        portions, gpu_gaps = _choose_gpu_portions(view, items, headroom)
         taken = sum_resource_amounts([Resources(gpus=portion) for portion in portions.values()])
-        ram_bytes += sum(
-            sum_unified_vram_bytes(item.resources.gpus, portions.get(item.allocation_id, ()))
-            for item in items
-        )
-        gpus = () if missing else subtract_resources(Resources(gpus=gpus), taken, view.onboarded.gpus).gpus
+        for item in items:
+            ram_bytes += sum_unified_vram_bytes(item.resources.gpus, portions.get(item.allocation_id, ()))
+        remaining = subtract_resources(Resources(gpus=free_gpus), taken, view.onboarded.gpus)
+        free_gpus = () if gpu_gaps else remaining.gpus
         for portion in taken.gpus:
-            if portion.identity in vram:
-                vram[portion.identity] = max(0, vram[portion.identity] - portion.vram_bytes)
+            if portion.identity in free_vram:
+                free_vram[portion.identity] = max(0, free_vram[portion.identity] - portion.vram_bytes)
     free = Resources(
-        max(0, view.free.cpu_centicores - want.cpu_centicores),
-        max(0, view.free.ram_bytes - ram_bytes),
-        max(0, view.free.disk_bytes - want.disk_bytes),
-        gpus,
-        view.free.traits,
+        cpu_centicores=max(0, view.free.cpu_centicores - demand.cpu_centicores),
+        ram_bytes=max(0, view.free.ram_bytes - ram_bytes),
+        disk_bytes=max(0, view.free.disk_bytes - demand.disk_bytes),
+        gpus=free_gpus,
+        traits=view.free.traits,
     )
-
-    def less(have: int | None, wanted: int) -> int | None:
-        return None if have is None else max(0, have - wanted)
-
-    return replace(view, free=free), replace(
+    remaining_headroom = replace(
         headroom,
-        ram_bytes=less(headroom.ram_bytes, ram_bytes),
-        disk_bytes=less(headroom.disk_bytes, want.disk_bytes),
-        gpu_vram_bytes=vram,
+        ram_bytes=_subtract_if_known(headroom.ram_bytes, ram_bytes),
+        disk_bytes=_subtract_if_known(headroom.disk_bytes, demand.disk_bytes),
+        gpu_vram_bytes=free_vram,
     )
+    return replace(view, free=free), remaining_headroom
+
+
+def _subtract_if_known(available: int | None, needed: int) -> int | None:
+    return None if available is None else max(0, available - needed)
 
 
 def _choose_gpu_portions(
     view: LedgerView, items: Sequence[LedgerItem], headroom: Headroom
 ) -> tuple[dict[str, tuple[Gpu, ...]], tuple[Reason, ...]]:
-    """Choose GPUs for every item in the given order; if that fails, for the most demanding items first.
+    """Return the GPU portions by allocation id, or no portions and the gaps.
 
-    The first try gives them their former GPUs. That wish never makes them fail.
+    The choice is greedy, so an early item can take the only GPU that fits a later one. Hence there are up to three
+    attempts: with each item's former GPUs, without that preference, and with the largest requests first.
     """
-    by_need = sorted(items, key=lambda item: -sum(gpu.vram_bytes or 1 << 62 for gpu in item.resources.gpus))
-    missing: tuple[Reason, ...] = ()
-    tries = [(items, False), (by_need, False)]
     if any(item.former_gpus for item in items):
-        tries.insert(0, (items, True))
-    for order, prefers in tries:
-        supply = GpuSupply(
-            offered={gpu.identity: gpu for gpu in view.onboarded.gpus},
-            unreserved=list(view.free.gpus),
-            unused_bytes=dict(headroom.gpu_vram_bytes),
-            states={state.gpu.identity: state for state in headroom.gpu_states},
-        )
-        portions: dict[str, tuple[Gpu, ...]] = {}
-        missing = ()
-        for item in order:
-            if not (wanted := item.resources.gpus):
-                continue
-            chosen = supply.choose(wanted, item.former_gpus if prefers else ())
-            if len(chosen) < len(wanted):
-                missing += (explain_gpu_shortage(wanted, supply, view.hardware.gpus),)
-            supply.take(chosen)
-            portions[item.allocation_id] = tuple(chosen)
-        if not missing:
+        portions, gaps = _choose_gpus_in_order(view, items, headroom, prefer_former=True)
+        if not gaps:
             return portions, ()
-    return {}, missing
+    portions, gaps = _choose_gpus_in_order(view, items, headroom)
+    if not gaps:
+        return portions, ()
+    largest_first = sorted(items, key=_weigh_gpu_request, reverse=True)
+    return _choose_gpus_in_order(view, largest_first, headroom)
+
+
+def _weigh_gpu_request(item: LedgerItem) -> int:
+    return sum(gpu.vram_bytes or _WHOLE_GPU_WEIGHT for gpu in item.resources.gpus)
+
+
+def _choose_gpus_in_order(
+    view: LedgerView, items: Sequence[LedgerItem], headroom: Headroom, *, prefer_former: bool = False
+) -> tuple[dict[str, tuple[Gpu, ...]], tuple[Reason, ...]]:
+    supply = GpuSupply(
+        offered={gpu.identity: gpu for gpu in view.onboarded.gpus},
+        unreserved=list(view.free.gpus),
+        unused_bytes=dict(headroom.gpu_vram_bytes),
+        states={state.gpu.identity: state for state in headroom.gpu_states},
+    )
+    portions: dict[str, tuple[Gpu, ...]] = {}
+    gaps: list[Reason] = []
+    for item in items:
+        requested = item.resources.gpus
+        if not requested:
+            continue
+        chosen = supply.choose(requested, item.former_gpus if prefer_former else ())
+        if len(chosen) < len(requested):
+            gaps.append(explain_gpu_shortage(requested, supply, view.hardware.gpus))
+        supply.take(chosen)
+        portions[item.allocation_id] = tuple(chosen)
+    if gaps:
+        return {}, tuple(gaps)
+    return portions, ()
 
 
 def list_duplicate_item_errors(items: Sequence[LedgerItem]) -> tuple[Reason, ...]:
@@ -405,18 +447,16 @@ def list_duplicate_item_errors(items: Sequence[LedgerItem]) -> tuple[Reason, ...
     return tuple(reasons)
 
 
-def is_same_demand(line: Resources, ports: Sequence[int], ledger_item: LedgerItem) -> bool:
-    """Say whether a line and its ports (static ones first) match the demand `ledger_item`, which then was only sent
-    again."""
-    quantities = ("cpu_centicores", "ram_bytes", "disk_bytes")
-    granted = _apply_gpu_portions(ledger_item.resources, line.gpus)
-    if any(getattr(line, name) != getattr(granted, name) for name in quantities):
-        return False
-    static = len(ledger_item.static_ports)
-    same_ports = (
-        tuple(ports[:static]) == ledger_item.static_ports and len(ports) == static + ledger_item.dynamic_ports
+def is_same_demand(reserved: Resources, ports: Sequence[int], item: LedgerItem) -> bool:
+    """Return whether `item` repeats the request of an existing reservation. `ports` has the static ones first."""
+    requested = _apply_gpu_portions(item.resources, reserved.gpus)
+    static_count = len(item.static_ports)
+    return (
+        all(getattr(reserved, unit) == getattr(requested, unit) for unit in UNITS)
+        and len(reserved.gpus) == len(item.resources.gpus)
+        and tuple(ports[:static_count]) == item.static_ports
+        and len(ports) == static_count + item.dynamic_ports
     )
-    return same_ports and len(line.gpus) == len(ledger_item.resources.gpus)
 
 
 def build_not_onboarded_refusal() -> Refusal:

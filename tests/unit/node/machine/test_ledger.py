@@ -56,7 +56,7 @@ def test_no_sequence_of_commits_promises_more_than_is_onboarded(steps: list[tupl
     assert build_ledger_view(MACHINE, lines, []).free == left
 
 
-def test_the_machine_itself_must_have_it_free() -> None:
+def test_commit_needs_free_capacity_on_the_hardware() -> None:
     view = build_ledger_view(MACHINE, [], [])
     item = LedgerItem("a", Resources(100, 4 * GIB, 10 * GIB))
     headroom = Headroom(ram_bytes=GIB, disk_bytes=20 * GIB)
@@ -66,7 +66,7 @@ def test_the_machine_itself_must_have_it_free() -> None:
     assert "1 GiB available" in caught.value.reasons[0].message
 
 
-def test_vram_in_use_by_others_is_not_given() -> None:
+def test_vram_used_by_other_programs_is_not_assigned() -> None:
     view = build_ledger_view(MACHINE, [], [])
     states = find_gpu_states(MACHINE.gpus, [GpuUse(CARD, CARD.vram_bytes - 2 * GIB), GpuUse(SMALL)])
     headroom = Headroom(gpu_vram_bytes={CARD.identity: 2 * GIB}, gpu_states=tuple(states))
@@ -80,7 +80,7 @@ def test_vram_in_use_by_others_is_not_given() -> None:
     assert left.gpu_vram_bytes == {CARD.identity: GIB}
 
 
-def test_several_items_are_weighed_together() -> None:
+def test_items_of_one_commit_must_fit_together() -> None:
     view = build_ledger_view(MACHINE, [], [])
     items = [LedgerItem(name, Resources(150, GIB, GIB)) for name in "abc"]
     with pytest.raises(ShortageError, match=r"4\.5 cores needed, 4 cores available"):
@@ -96,13 +96,13 @@ def test_an_item_given_first_does_not_take_the_gpu_a_larger_one_needs() -> None:
     assert [gpu.vram_bytes for gpu in assign_resources(view, items)["large"].gpus] == [7 * GIB, 8 * GIB]
 
 
-def test_an_architecture_that_is_not_here_is_a_reason() -> None:
+def test_other_architecture_is_refused() -> None:
     item = LedgerItem("a", Resources(100, traits=CpuTraits(frozenset({"arm64"}))))
     with pytest.raises(ShortageError, match="arm64 is needed, this machine has amd64"):
         assign_resources(build_ledger_view(MACHINE, [], []), [item])
 
 
-def test_what_is_named_twice_is_a_reason() -> None:
+def test_duplicate_allocations_and_ports_are_refused() -> None:
     items = [LedgerItem("a", Resources(), (8000,)), LedgerItem("a", Resources(), (8000,))]
     assert [reason.check for reason in list_duplicate_item_errors(items)] == ["ledger", "ports"]
 

@@ -116,7 +116,7 @@ def test_release_gives_back_lines_and_ports_and_can_be_repeated(node: Node) -> N
     assert ledger.ledger(node).free.cpu_centicores == 100
 
 
-def test_the_machine_itself_must_have_it_free(node: Node, probe: StillProbe) -> None:
+def test_commit_needs_free_capacity_on_the_hardware(node: Node, probe: StillProbe) -> None:
     probe.now = usage(ram_used_bytes=14 * GIB, disk_free_bytes=GIB)
     with pytest.raises(Refusal) as caught:
         commit(node, LedgerItem("a", Resources(100, 4 * GIB, 10 * GIB)))
