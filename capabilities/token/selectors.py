@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from enum import StrEnum
 
 from django.db.models import Q, QuerySet
 
@@ -20,19 +21,29 @@ from capabilities.token.rules.tokens import describe_withdrawal
 BRANCHES_MAX = 500
 
 
+class TokenState(StrEnum):
+    """The state of an issued token. It is void if an earlier token of its chain is no longer valid."""
+
+    IN_FORCE = "in force"
+    ENDS_SOON = "ends soon"
+    EXPIRED = "expired"
+    REVOKED = "revoked"
+    VOID = "void"
+
+
 @dataclass(slots=True)
 class TokenTreeNode:
-    """A token in a tree. `state` is in force, ends soon, expired, revoked or void; `why` says why it is void."""
+    """A token in a tree. `why` says why it is void."""
 
     row: Token
-    state: str
+    state: TokenState
     why: str = ""
     children: list[TokenTreeNode] = field(default_factory=list)
 
     @property
     def counts(self) -> bool:
         """Whether the token gives rights now."""
-        return self.state in ("in force", "ends soon")
+        return self.state in (TokenState.IN_FORCE, TokenState.ENDS_SOON)
 
 
 def list_top_level_tokens(
@@ -75,18 +86,18 @@ def build_token_trees(
 
 def compute_token_state(
     row: Token, now: datetime, soon: Container[int], revoked: Container[str]
-) -> tuple[str, str]:
+) -> tuple[TokenState, str]:
     """Return the state of a token, and the reason if another token causes it."""
     if row.revoked_at is not None:
-        return "revoked", ""
+        return TokenState.REVOKED, ""
     if row.expires_at <= now:
-        return "expired", ""
+        return TokenState.EXPIRED, ""
     for link in list(Signed.parse(row.document).iter_chain())[1:]:
         if how := describe_withdrawal(link, revoked):
-            return "void", f"a token on which it rests is {how}"
+            return TokenState.VOID, f"a token on which it rests is {how}"
         if ns_to_datetime(link.expires_ns) <= now:
-            return "void", "a token on which it rests has expired"
-    return ("ends soon", "") if row.pk in soon else ("in force", "")
+            return TokenState.VOID, "a token on which it rests has expired"
+    return (TokenState.ENDS_SOON, "") if row.pk in soon else (TokenState.IN_FORCE, "")
 
 
 def collect_tree_dids(branches: Iterable[TokenTreeNode]) -> set[str]:

@@ -80,10 +80,11 @@ class GpuWatch:
             key = make_gpu_key(gpu)
             if gpu.identity not in reported:
                 self.checked_at.pop(key, None)
-                reason = _read_driver_problem() or NOT_REPORTED
+                driver_problem = _read_driver_problem()
+                reason = driver_problem or NOT_REPORTED
                 if offer.gpu_faults.get(key) != reason:
                     record_gpu_fault(node, gpu, reason)
-                if reason == NOT_REPORTED:
+                if not driver_problem:
                     missing.add(gpu)
             elif key in offer.gpu_faults:
                 self._check_again(node, gpu, key)

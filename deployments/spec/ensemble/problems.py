@@ -20,7 +20,8 @@ _BARE_KEY = re.compile(r"[A-Za-z0-9_-]{1,80}")
 class Problem:
     """One error or warning. `line` and `column` count from 1 and are 0 where there is no text.
 
-    `file` names the file if it is another than the first one.
+    `file` names the file if it is another than the first one. The last two fields classify a difference from
+    Compose, and are not serialized.
     """
 
     path: str
@@ -29,6 +30,8 @@ class Problem:
     message: str
     hint: str = ""
     file: str = ""
+    needed_allowance: str = ""
+    inactive_profile: bool = False
 
     def document(self) -> Doubt:
         """Return it as the JSON object that the CLI, the API and the editor show."""

@@ -12,11 +12,10 @@ from deployments.spec.translate.compose import (
     read_project_outline,
     translate_compose,
 )
-from deployments.spec.translate.notes import PROFILE_HINT, FolderLister, TextFileReader, Translation
+from deployments.spec.translate.notes import FolderLister, TextFileReader, Translation
 from deployments.spec.translate.project.variables import load_variables_quietly
 
 __all__ = [
-    "PROFILE_HINT",
     "TextFileReader",
     "FolderLister",
     "ProjectOutline",

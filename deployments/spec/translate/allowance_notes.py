@@ -8,7 +8,6 @@ from dataclasses import replace
 from capabilities.rules.product import DMS
 from deployments.rules.confinement import list_missing_allowances
 from deployments.spec.ensemble.document import serialize_ensemble
-from deployments.spec.ensemble.problems import Problem
 from deployments.spec.translate.notes import ComposeSection, Translation
 from node.allowance.rules import AllowanceHint, has_allowance
 
@@ -17,14 +16,13 @@ ALLOW = f"{DMS} allow "
 
 def record_needed_allowance(service: ComposeSection, key: str, allowance: str) -> None:
     """Note that a member needs an allowance."""
-    service.record_difference(
-        key, f"{key} is kept, but the node's owner must allow it", f"{ALLOW}{allowance}"
+    service.notes.record_difference(
+        service.format_path(key),
+        service.locate_key(key),
+        f"{key} is kept, but the node's owner must allow it",
+        f"{ALLOW}{allowance}",
+        needed_allowance=allowance,
     )
-
-
-def parse_needed_allowance(note: Problem) -> str:
-    """Return the allowance that a note asks for; empty if it asks for none."""
-    return note.hint.removeprefix(ALLOW).partition(", or ")[0] if note.hint.startswith(ALLOW) else ""
 
 
 def merge_allowance_notes(translation: Translation, granted: Collection[str] = ()) -> Translation:
@@ -35,11 +33,11 @@ def merge_allowance_notes(translation: Translation, granted: Collection[str] = (
     if translation.ensemble is None:
         return translation
     missing = list_missing_allowances(serialize_ensemble(translation.ensemble), granted)
-    rest = [note for note in translation.not_carried if not parse_needed_allowance(note)]
+    rest = [note for note in translation.not_carried if not note.needed_allowance]
     allowance_notes = [
         note
         for note in translation.not_carried
-        if parse_needed_allowance(note) and not has_allowance(granted, parse_needed_allowance(note))
+        if note.needed_allowance and not has_allowance(granted, note.needed_allowance)
     ]
     if not missing:
         allowance_notes = []

@@ -32,7 +32,6 @@ from deployments.spec.translate.network.attachments import ProjectNetworks, join
 from deployments.spec.translate.network.container_names import add_container_names
 from deployments.spec.translate.notes import (
     EXTENSION_KEY,
-    PROFILE_HINT,
     ComposeSection,
     FolderLister,
     TextFileReader,
@@ -335,7 +334,11 @@ def _read_services(
         path, mark = join_field_path("services", name), section.locate_key(name)
         if name not in wanted:
             notes.record_difference(
-                path, mark, "its profile is not chosen: the service is left out", PROFILE_HINT
+                path,
+                mark,
+                "its profile is not chosen: the service is left out",
+                "--profile NAME takes it in",
+                inactive_profile=True,
             )
             continue
         part = ComposeSection(notes, path, node)

@@ -16,10 +16,8 @@ from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree, count_tre
 from deployments.spec.ensemble.text.tree import Sequence as Rows
 from deployments.spec.translate.project.path_patterns import SILENT, extend_path_pattern, generalize_path
 
-# The hint for a service that compose leaves out as well.
 # The member in which a file or a service says what only this program reads.
 EXTENSION_KEY = "x-dms"
-PROFILE_HINT = "--profile NAME takes it in"
 
 # Returns the text of a file beside the compose file, or None if it cannot be read.
 TextFileReader = Callable[[str], str | None]
@@ -93,11 +91,23 @@ class TranslationNotes:
         self.charge_limit(limits.PROJECT_NOTES, 1, path, mark)
         _add(self.errors, Problem(path, mark.line, mark.column, message, hint, mark.file))
 
-    def record_difference(self, path: str, mark: SourcePosition, message: str, hint: str = "") -> None:
+    def record_difference(
+        self,
+        path: str,
+        mark: SourcePosition,
+        message: str,
+        hint: str = "",
+        *,
+        needed_allowance: str = "",
+        inactive_profile: bool = False,
+    ) -> None:
         """Note that this is not carried over, or not as it was written."""
         self.charge_limit(limits.PROJECT_NOTES, 1, path, mark)
         self.listed.add(path)
-        _add(self.not_carried, Problem(path, mark.line, mark.column, message, hint, mark.file))
+        problem = Problem(
+            path, mark.line, mark.column, message, hint, mark.file, needed_allowance, inactive_profile
+        )
+        _add(self.not_carried, problem)
 
     def record_assumption(self, path: str, mark: SourcePosition, message: str) -> None:
         """Note a value that is assumed because the file has none."""

@@ -11,6 +11,14 @@ SIGNS = {"stays": "=", "changes": "~", "comes": "+", "goes": "-"}
 REASONS_SHOWN = 10
 
 
+def has_changes(difference: answers.Difference) -> bool:
+    """Return whether the two versions differ."""
+    return bool(difference["others"]) or any(
+        allocation["fate"] != "stays" or allocation["members"] or allocation["gap"]
+        for allocation in difference["allocations"]
+    )
+
+
 def format_difference_lines(difference: answers.Difference) -> Iterator[str]:
     """Yield a line for each allocation that differs, with its causes below it, and one for all that stay."""
     untouched = []

@@ -16,8 +16,8 @@ from deployments.rules.names import NAME_MAX, derive_deployment_name
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.answers import Doubt
-from deployments.spec.translate import PROFILE_HINT, ProjectOutline, Translation, find_compose_service_names
-from deployments.spec.translate.allowance_notes import merge_allowance_notes, parse_needed_allowance
+from deployments.spec.translate import ProjectOutline, Translation, find_compose_service_names
+from deployments.spec.translate.allowance_notes import merge_allowance_notes
 from dmsweb.cli.common.optional_requests import warn_on_refusal
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.ensemble_file import read_valid_ensemble_text, report_ensemble_warnings
@@ -109,7 +109,7 @@ def read_source(
     translation = convert()
     if any(".ports[" in problem.path for problem in translation.not_carried):
         translation = convert(numbers=replace(NUMBERS, port_own_from=_fetch_lowest_public_port(session)))
-    if any(parse_needed_allowance(problem) for problem in translation.not_carried):
+    if any(problem.needed_allowance for problem in translation.not_carried):
         translation = merge_allowance_notes(translation, _fetch_own_allowances(session))
     return files[0], translation
 
@@ -152,7 +152,7 @@ def _report_translation(
 
 def list_compose_differences(translation: Translation) -> list[Problem]:
     """Return what differs from compose, which leaves out the services of other profiles, too."""
-    return [problem for problem in translation.not_carried if problem.hint != PROFILE_HINT]
+    return [problem for problem in translation.not_carried if not problem.inactive_profile]
 
 
 def _group_by_message(name: str, problems: Sequence[Problem]) -> list[tuple[list[str], str]]:

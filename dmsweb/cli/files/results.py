@@ -25,7 +25,6 @@ from deployments.spec.formats.results import AttemptResults
 from dmsweb.cli.common.progress import TransferProgress
 from dmsweb.cli.common.retry import retry_while_unreachable
 from dmsweb.cli.common.session import Session
-from workers.storage.browse.packer import NO_CONTENT
 from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, NS, FileOperationError, Tree, format_file_name
 from workers.storage.browse.unpacker import StagedFile, Unpacker, UnpackOptions
 
@@ -128,16 +127,17 @@ class ResultsDownloader:
             _open_results_archive(self._session, allocation, mapping.path) as response,
             Tree(os.open(place.parent, FOLDER)) as above,
         ):
-            Unpacker(above.root, place.name, rules, self._record_skipped).unpack(
-                open_chunk_stream(_iter_chunks(response)), progress.add
+            unpacker = Unpacker(
+                above.root, place.name, rules, self._record_skipped, on_special_file=self._log_skipped
             )
+            unpacker.unpack(open_chunk_stream(_iter_chunks(response)), progress.add)
+
+    def _log_skipped(self, text: str) -> None:
+        self._session.output.log(f"left out: {text}")
 
     def _record_skipped(self, text: str) -> None:
-        if text.endswith(NO_CONTENT):
-            self._session.output.log(f"left out: {text}")
-        else:
-            self._problems.append(f"left out: {text}")
-            self._left_on_site = True
+        self._problems.append(f"left out: {text}")
+        self._left_on_site = True
 
     def _choose_file_name(self, mark: str, arrival: StagedFile) -> str:
         """Return the name of a result: another one if the file in its place has changed since the run began."""

@@ -11,7 +11,7 @@ import click
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.model import IfMissed, IfRunning
 from dmsweb.cli.accounts.price import call_with_price_confirmation
-from dmsweb.cli.change.differences import format_difference_lines
+from dmsweb.cli.change.differences import format_difference_lines, has_changes
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
@@ -85,7 +85,7 @@ def submit_schedule(session: Session, payload: Mapping[str, object], *, yes: boo
 
     def render(out: Output) -> None:
         lines = list(format_difference_lines(difference)) if difference else []
-        changed = any(not line.startswith("=") for line in lines)
+        changed = bool(difference and has_changes(difference))
         done = "scheduled" if response["Created"] else "changed, from its next run on"
         state = f"{'would be' if request.get('DryRun') else 'is'} {done}"
         for line in lines if changed else ():

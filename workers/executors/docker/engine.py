@@ -66,7 +66,7 @@ def find_socket_problem(address: str) -> Availability | None:
     except PermissionError:
         return Availability(False, f"no permission to reach {path}", "Give your user access to its folder.")
     except OSError:
-        return Availability(False, f"no engine socket at {path}", INSTALL_HINT)
+        return MissingSocket(False, f"no engine socket at {path}", INSTALL_HINT)
     if not stat.S_ISSOCK(mode):
         return Availability(False, f"{path} is not a socket", INSTALL_HINT)
     if not os.access(path, os.R_OK | os.W_OK):
@@ -262,7 +262,9 @@ class Engine:
                     )
             problems.append(problem)
         # Prefer a problem with an existing socket: "no permission" helps more than "no engine socket".
-        main_problem = next((p for p in problems if not p.detail.startswith("no engine socket")), problems[0])
+        main_problem = next(
+            (problem for problem in problems if not isinstance(problem, MissingSocket)), problems[0]
+        )
         raise EngineUnreachableError(main_problem)
 
     def _build_client(self, address: str, client_class: type[APIClient], version: str) -> APIClient:
@@ -306,6 +308,10 @@ class Engine:
             self.runtimes = tuple(dict.fromkeys([default_runtime, *(facts.get("Runtimes") or ())]))
         self.address = address
         return client
+
+
+class MissingSocket(Availability):
+    """The engine is unavailable because nothing exists at the path of its socket."""
 
 
 class EngineUnreachableError(ExecutorError):

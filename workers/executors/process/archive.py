@@ -32,10 +32,10 @@ def _stream_archive(folder: ExecutionFolder, place: str) -> Iterator[bytes]:
     try:
         # From the folder above, links that begin with /work lead where they do in the sandbox.
         with Tree(os.open(folder.path, FOLDER), only=WORK[1:]) as tree:
-            yield from packer.pack_tree_path(tree, place, unread.append)[1]
+            yield from packer.pack_tree_path(tree, place, unread.append, report_special_files=False)[1]
     except FileOperationError as fault:
         raise ExecutorError(Cause.GONE, missing if fault.code == "not_found" else str(fault)) from None
     except OSError as error:
         raise ExecutorError(Cause.GONE, f"{place} cannot be read: {error.strerror}") from None
-    if unread := [text for text in unread if not text.endswith(packer.NO_CONTENT)]:
+    if unread:
         raise ExecutorError(Cause.GONE, f"files of {place} could not be read, such as {unread[0]}")

@@ -27,11 +27,12 @@ NO_CONTENT: Final = "is no file, folder or link"
 
 
 def pack_tree_path(
-    tree: Tree, path: str, leave_out: Callable[[str], None]
+    tree: Tree, path: str, leave_out: Callable[[str], None], *, report_special_files: bool = True
 ) -> tuple[FileFacts, Iterator[bytes]]:
     """Return the facts about a file or folder, and an archive of it."""
     place, name = tree.require_entry(path), get_archive_name(path)
-    return build_file_facts(place) | {"name": name}, Packer(tree, leave_out).pack(place, name)
+    packer = Packer(tree, leave_out, report_special_files=report_special_files)
+    return build_file_facts(place) | {"name": name}, packer.pack(place, name)
 
 
 def get_archive_name(path: str) -> str:
@@ -59,9 +60,10 @@ def read_file_chunks(handle: int, size: int, path: str) -> Iterator[bytes]:
 class Packer:
     """Makes a tar archive of a file or folder. `leave_out` is called with each thing that cannot be in it."""
 
-    def __init__(self, tree: Tree, leave_out: Callable[[str], None]) -> None:
+    def __init__(self, tree: Tree, leave_out: Callable[[str], None], *, report_special_files: bool) -> None:
         self._tree = tree
         self._leave_out = leave_out
+        self._report_special_files = report_special_files  # sockets, pipes and devices
         self._seen: dict[tuple[int, int], str] = {}
 
     def pack(self, place: FolderEntry, name: str) -> Iterator[bytes]:
@@ -100,7 +102,8 @@ class Packer:
         assert status is not None
         info = tarfile.TarInfo(path)
         if place.kind == "other":
-            self._leave_out(f"{format_file_name(path)} {NO_CONTENT}")
+            if self._report_special_files:
+                self._leave_out(f"{format_file_name(path)} {NO_CONTENT}")
             return
         info.type = TYPES[place.kind]
         if place.kind == "link":

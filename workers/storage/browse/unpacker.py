@@ -100,13 +100,20 @@ class Unpacker:
     """
 
     def __init__(
-        self, folder: int, name: str, rules: UnpackOptions, leave_out: Callable[[str], None]
+        self,
+        folder: int,
+        name: str,
+        rules: UnpackOptions,
+        leave_out: Callable[[str], None],
+        *,
+        on_special_file: Callable[[str], None] | None = None,
     ) -> None:
         self.files = self.bytes = 0
         self._top = folder
         self._name = name
         self._rules = rules
         self._leave_out = leave_out
+        self._on_special_file = on_special_file or leave_out  # pipes and devices have no content to lose
         self._is_root = os.geteuid() == 0
         self._entries = 0
         self._new = f".dms-{os.urandom(8).hex()}"
@@ -161,7 +168,7 @@ class Unpacker:
             elif info.isreg() or info.issym() or info.islnk():
                 self._install_entry(tar, info, steps, on_progress)
             else:
-                self._leave_out(f"{format_file_name(path)} {NO_CONTENT}")
+                self._on_special_file(f"{format_file_name(path)} {NO_CONTENT}")
         except OSError as error:
             raise FileOperationError("not_written", f"{format_file_name(path)}: {error.strerror}") from None
 

@@ -20,13 +20,13 @@ SPLIT_HINT = "use templates or anchors for what repeats, or split the ensemble"
 _CONTROL = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
-def report_too_large(report: ProblemReport, max_bytes: int) -> None:
+def report_too_large(report: ProblemReport, max_bytes: int, hint: str = SPLIT_HINT) -> None:
     """Report that the document exceeds `max_bytes`."""
     report.error(
         "",
         SourcePosition(1, 1),
         f"the document is larger than {max_bytes >> 10} KiB",
-        SPLIT_HINT,
+        hint,
     )
 
 
@@ -49,10 +49,12 @@ def read_stream(stream: BinaryIO, report: ProblemReport, *, max_bytes: int) -> b
     return data
 
 
-def decode_source(source: str | bytes, report: ProblemReport, *, max_bytes: int) -> str | None:
+def decode_source(
+    source: str | bytes, report: ProblemReport, *, max_bytes: int, too_large_hint: str = SPLIT_HINT
+) -> str | None:
     """Return the text of `source` without a byte order mark; report an error and return None if it is no text."""
     if len(source) > max_bytes:
-        report_too_large(report, max_bytes)
+        report_too_large(report, max_bytes, too_large_hint)
         return None
     text = _decode_bytes(source, report) if isinstance(source, bytes) else source
     if text is None:

@@ -32,7 +32,6 @@ from deployments.spec.template.compose.variables import (
 )
 from deployments.spec.template.rules import Kind, Template, build_value_refusal, render_field_value
 from deployments.spec.translate import translate_compose
-from deployments.spec.translate.allowance_notes import parse_needed_allowance
 from deployments.spec.translate.project import name as project_name
 from deployments.spec.translate.project.interpolation import (
     InterpolationError,
@@ -125,7 +124,7 @@ def render_compose_template(
             Problem("", 0, 0, f"it names the secret {reached[0]}, and a catalogue gets none of yours")
         )
     differences = [
-        f"{note.path}: {note.message}" for note in translation.not_carried if not parse_needed_allowance(note)
+        f"{note.path}: {note.message}" for note in translation.not_carried if not note.needed_allowance
     ]
     differences += (
         f"the template names no port of {name}: {HTTP_PORT} is assumed" for name in survey.portless

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.problems import ParserLimitError, ProblemReport, SourcePosition
-from deployments.spec.ensemble.text.source import SPLIT_HINT, decode_source
+from deployments.spec.ensemble.text.source import decode_source
 from deployments.spec.ensemble.text.tree import CHARACTERS_PER_UNIT
 from deployments.spec.translate.notes import TranslationNotes
 from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv, read_raw_env_file
@@ -24,10 +24,14 @@ def read_variables(
 ) -> dict[str, str]:
     """Return the variables of one file, and note what is wrong with it. Its values may name those of `environ`."""
     name, report, missing = file[0], ProblemReport(), set[str]()
-    text = decode_source(file[1], report, max_bytes=NUMBERS.ensemble_max_bytes)
+    text = decode_source(
+        file[1],
+        report,
+        max_bytes=NUMBERS.ensemble_max_bytes,
+        too_large_hint="keep only the variables that are needed",
+    )
     for error in report.errors:
-        hint = "keep only the variables that are needed" if error.hint == SPLIT_HINT else error.hint
-        notes.record_error("", SourcePosition(error.line, error.column, name), error.message, hint)
+        notes.record_error("", SourcePosition(error.line, error.column, name), error.message, error.hint)
     if text is None:
         notes.charge_limit(
             limits.PROJECT_VALUES, len(file[1]) // CHARACTERS_PER_UNIT, "", SourcePosition(0, 0, name)

@@ -18,7 +18,7 @@ def record_socket_allowance(notes: TranslationNotes, path: str, mark: SourcePosi
     message = (
         "the engine's socket gives the whole machine away, also with :ro: the node's owner must allow it"
     )
-    notes.record_difference(path, mark, message, f"{ALLOW}{DOCKER_SOCKET}")
+    notes.record_difference(path, mark, message, f"{ALLOW}{DOCKER_SOCKET}", needed_allowance=DOCKER_SOCKET)
 
 
 def add_api_socket_mount(service: ComposeSection, volumes: list[dict[str, Any]]) -> list[dict[str, Any]]:
