@@ -6,6 +6,8 @@ field or a code instead.
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final
@@ -121,3 +123,58 @@ def is_lost_lines_notice(text: bytes) -> bool:
 def is_gap_notice(text: bytes) -> bool:
     """Return whether a notice says that a part of the log is missing."""
     return any(marker in text for marker in _GAP_MARKERS)
+
+
+# Results: `left_out` is a list of sentences, in stored events and in messages between sites.
+
+ABSENT_RESULT_PREFIX: Final = "there is no "
+_RETAINED_PATH: Final = re.compile(r"cp can still fetch all of (.+) from where it ran", re.DOTALL)
+
+
+def describe_retained_path(path: str) -> str:
+    """Return the omission for a path that is complete only on the node where the allocation ran."""
+    return f"cp can still fetch all of {path} from where it ran"
+
+
+def parse_retained_path(omission: str) -> str | None:
+    """Return the path in a sentence of `describe_retained_path`, or None for any other omission."""
+    match = _RETAINED_PATH.fullmatch(omission)
+    return match[1] if match else None
+
+
+def list_lost_results(left_out: Iterable[str]) -> list[str]:
+    """Return the omissions about content that a workload wrote and the site does not have."""
+    return [omission for omission in left_out if not omission.startswith(ABSENT_RESULT_PREFIX)]
+
+
+def mentions_result_path(omission: str, path: str) -> bool:
+    """Return whether an omission is about the result at `path`."""
+    return f" {path} " in omission
+
+
+# Image builds: only the stored progress text tells a build from the other steps before a start.
+
+BUILD_PROGRESS_PREFIX: Final = "building its image"
+
+
+def is_building_image(progress: str) -> bool:
+    """Return whether the progress of an allocation says that its image is being built."""
+    return progress.startswith(BUILD_PROGRESS_PREFIX)
+
+
+# Audit log: the start and the end of an exec session have the same path, and sealed entries cannot be rewritten.
+
+SESSION_END_PREFIX: Final = "ended: "
+
+
+def is_session_end(reason: str) -> bool:
+    """Return whether the reason of an audit entry records the end of an exec session."""
+    return reason.startswith(SESSION_END_PREFIX)
+
+
+# Volume sync: sites send the code `not_found` both for a missing folder and for a file in its place.
+
+
+def is_not_a_folder_error(message: str) -> bool:
+    """Return whether a `not_found` error says that the path, or one of its parents, is not a folder."""
+    return message.endswith("is no folder")

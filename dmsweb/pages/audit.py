@@ -18,9 +18,10 @@ from capabilities.audit.selectors import build_mention_filter, load_names_by_did
 from capabilities.audit.services import AuditVerification, verify_audit_log
 from capabilities.caller import get_caller_identity
 from capabilities.models import AuditEntry, AuditSeal, Identity
+from capabilities.rules.legacy_text import is_session_end
 from capabilities.selectors import list_visible_audit_entries
 from capabilities.services import is_root
-from deployments.access.exec.services import ENDED, EXEC
+from deployments.access.exec.services import EXEC
 from deployments.models import Deployment
 from dmsweb.pages.sentences import Span, SpanResolver, build_audit_sentence, build_session_sentence
 from node.models import Node, Peer
@@ -94,7 +95,7 @@ def describe_audit_entries(entries: Iterable[AuditEntry], address: Address = rev
 
 
 def _describe_entry(entry: AuditEntry, request: dict[str, Any], find: SpanResolver) -> list[Span]:
-    if entry.path == EXEC and entry.reason.startswith(ENDED):
+    if entry.path == EXEC and is_session_end(entry.reason):
         return build_session_sentence(request, find)
     return build_audit_sentence(entry.path, request, entry.outcome, find)
 

@@ -37,8 +37,6 @@ NOTES = f"{LABEL}.notes"
 EXECUTOR = f"{LABEL}.executor"
 # The label `dms.node` of the trial containers of `doctor`, which belong to no node.
 DOCTOR_NODE = "doctor"
-# The progress of an allocation whose image is being built begins with this. Its log can be read from then on.
-BUILDING = "building its image"
 
 
 class ExecutionState(StrEnum):

@@ -21,6 +21,7 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.paging import prefix_related_fields
 from capabilities.rules.full_disk import require_free_disk
+from capabilities.rules.legacy_text import describe_retained_path
 from capabilities.rules.refusal import Refusal
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part
 from deployments.models.allocation import END_KNOWN_AT
@@ -29,7 +30,7 @@ from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
 from deployments.spec.formats.archives import END, ArchiveFilter, InvalidArchiveError, open_archive_file
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, PATH_MAX
-from deployments.spec.formats.results import AttemptResults, describe_retained_path
+from deployments.spec.formats.results import AttemptResults
 from deployments.storage.files.services import load_recorded_results, record_results
 from node.machine.rules.quantities import format_byte_size
 from node.models import Peer

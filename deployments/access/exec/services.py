@@ -17,6 +17,7 @@ from capabilities.audit.rules import mask_env_values
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.custody import seal_secret, unseal_secret
 from capabilities.models import AuditEntry, Identity
+from capabilities.rules.legacy_text import SESSION_END_PREFIX
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.supplies import Supply
 from capabilities.services import record_audit_entry
@@ -30,8 +31,6 @@ from deployments.services.timeline import broadcast_deployment_change, record_ti
 from node.machine.rules.instances import to_public_allocation_id
 from node.models import Volume
 
-# The reason of the audit entry about the end of a session begins so.
-ENDED = "ended: "
 EXEC = "/dms/node/allocation/exec"
 # Another process may open the session. Until then its row has the values of variables encrypted, behind this word.
 SEALED = "sealed:"
@@ -211,7 +210,7 @@ def close_exec_session(
             actor=session.owner.did,
             path=EXEC,
             outcome=AuditEntry.Outcome.ALLOWED if ordinary else AuditEntry.Outcome.FAILED,
-            reason=f"{ENDED}{describe_session_end(exit_code, reason, duration_s)}",
+            reason=f"{SESSION_END_PREFIX}{describe_session_end(exit_code, reason, duration_s)}",
             source=session.source,
             remote_addr=session.remote_addr,
             request={

@@ -2,17 +2,10 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Final
 
+from capabilities.rules.legacy_text import list_lost_results, mentions_result_path, parse_retained_path
 from deployments.spec.formats.paths import normalize_from_root
-
-# The sentence about a path that the workload never wrote begins like this, in all releases.
-ABSENT: Final = "there is no "
-# The sentence about a path that is whole only where the allocation ran; `describe_retained_path` makes it.
-HELD: Final = re.compile(r"cp can still fetch all of (.+) from where it ran", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +24,7 @@ class AttemptResults:
     @property
     def retained_paths(self) -> list[str]:
         """The paths that are whole only where the allocation ran. One is relative if its node could not resolve it."""
-        return [match[1] for text in self.left_out if (match := HELD.fullmatch(text))]
+        return [path for text in self.left_out if (path := parse_retained_path(text))]
 
     def resolve_retained_path(self, path: str) -> str:
         """Return the name that the executor has for a path at or below a held one; empty for any other path."""
@@ -52,15 +45,5 @@ class AttemptResults:
         return [
             text
             for text in list_lost_results(self.left_out)
-            if not any(f" {place} " in text for place in others)
+            if not any(mentions_result_path(text, place) for place in others)
         ]
-
-
-def describe_retained_path(path: str) -> str:
-    """Return the sentence that tells people, other nodes and other sites where the whole of a path is."""
-    return f"cp can still fetch all of {path} from where it ran"
-
-
-def list_lost_results(left_out: Iterable[str]) -> list[str]:
-    """Return the sentences about content that a workload has written, and that the site does not have."""
-    return [text for text in left_out if not text.startswith(ABSENT)]

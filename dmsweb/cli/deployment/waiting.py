@@ -7,10 +7,10 @@ import time
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
 
+from capabilities.rules.legacy_text import list_lost_results
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
-from deployments.spec.formats.results import list_lost_results
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, LogSanitizer, Output
 from dmsweb.cli.common.session import Session

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, TypedDict
 
 import click
 
+from capabilities.rules.legacy_text import is_not_a_folder_error
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
@@ -247,7 +248,7 @@ def _show_dry_run(
                     target = stack.enter_context(_open_volume(session, endpoints, selector, "download"))
                 except FileOperationError as error:
                     # A file in the folder's place has the same code, and would stop the sync.
-                    if error.code != "not_found" or str(error).endswith("is no folder"):
+                    if error.code != "not_found" or is_not_a_folder_error(str(error)):
                         raise
             else:
                 session.output.log(f"would create the volume {endpoints.name}")

@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Generator, Iterator
 from itertools import chain
 
-from deployments.spec.formats.results import ABSENT
+from capabilities.rules.legacy_text import ABSENT_RESULT_PREFIX
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process.state import ExecutionFolder
 from workers.storage.browse import packer
@@ -25,7 +25,7 @@ def open_sandbox_archive(folder: ExecutionFolder, path: str) -> tuple[str, Gener
 
 
 def _stream_archive(folder: ExecutionFolder, place: str) -> Iterator[bytes]:
-    missing = f"{ABSENT}{place}, or it is outside of {WORK}"
+    missing = f"{ABSENT_RESULT_PREFIX}{place}, or it is outside of {WORK}"
     if not f"{place}/".startswith(f"{WORK}/"):
         raise ExecutorError(Cause.GONE, missing)
     unread: list[str] = []

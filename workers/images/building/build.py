@@ -15,12 +15,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from capabilities.rules.legacy_text import BUILD_PROGRESS_PREFIX
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.storage.image.rules import ALWAYS, PinnedImage, derive_image_name, list_digest_references
 from deployments.storage.secret.rules.registries import find_workload_login
-from workers.executors.base import BUILDING, Cause, ExecutorError
+from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.dockerfile import DockerfileError
 from workers.executors.docker.rules.documents import Image
@@ -87,7 +88,7 @@ class ImageBuilder:
             raise ExecutorError(Cause.BUILD_FAILED, "this executor gets no folder")
         context.fetch()
         log.write(f"building {request.workload.image}\n")
-        request.progress(BUILDING)
+        request.progress(BUILD_PROGRESS_PREFIX)
 
         bases: set[str] = set()
 

@@ -21,6 +21,7 @@ from docker.errors import APIError, NotFound
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import find_engine_root, measure_free_bytes
+from capabilities.rules.legacy_text import BUILD_PROGRESS_PREFIX
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.query import LogQuery
 from deployments.spec.ensemble.workload.model import Workload
@@ -28,7 +29,7 @@ from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
 from deployments.spec.formats.archives import END
 from deployments.storage.secret.rules.masking import MASK, SecretMasks, build_secret_placeholders
 from node.workers.stopping import raise_if_stopping
-from workers.executors.base import BUILDING, Cause, ExecutorError
+from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import FULL_HINT, Engine, describe_api_error
 from workers.executors.docker.proxies import get_build_proxies
@@ -114,7 +115,7 @@ class Workbench:
             provision.format_container_name(request.node_did, request.execution_id) + provision.BUILD_SUFFIX
         )
         self._written = self._checked_bytes = 0
-        self._progress, self._report_at = BUILDING, 0.0
+        self._progress, self._report_at = BUILD_PROGRESS_PREFIX, 0.0
         self._until = time.monotonic() + NUMBERS.image_build_s
         self._abort_reason = ""
         self._check_at = 0.0
@@ -122,7 +123,10 @@ class Workbench:
     def report_step(self, where: str, what: str) -> None:
         """Say in the log and to whoever waits which step begins."""
         self._log.write(f"{where}: {what}\n")
-        self._progress, self._report_at = f"{BUILDING}: {where}", time.monotonic() + PROGRESS_EVERY_S
+        self._progress, self._report_at = (
+            f"{BUILD_PROGRESS_PREFIX}: {where}",
+            time.monotonic() + PROGRESS_EVERY_S,
+        )
         self._request.progress(self._progress)
 
     def write(self, text: str) -> None:

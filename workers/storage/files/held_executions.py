@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.legacy_text import parse_retained_path
 from deployments.lifecycle.allocation.services.kept_containers import (
     list_kept_containers,
     list_result_holders,
@@ -32,7 +33,6 @@ from deployments.spec.formats.archives import (
     make_root_renamer,
     open_chunk_stream,
 )
-from deployments.spec.formats.results import HELD
 from deployments.storage.files.services import load_recorded_results, record_results
 from node.models import Node
 from workers.executors.base import Cause, ExecutorError, Runtime, Streams
@@ -79,7 +79,7 @@ def expire_held_executions(node: Node, now: datetime) -> None:
         )
     for row in expired:
         left = load_recorded_results(row)
-        omissions = [text for text in left.left_out if not HELD.fullmatch(text)]
+        omissions = [text for text in left.left_out if not parse_retained_path(text)]
         record_results(row, replace(left, left_out=(*omissions, "the node no longer keeps what is missing")))
         Allocation.objects.filter(pk=row.pk).update(held_bytes=0)
 

@@ -11,10 +11,11 @@ from pathlib import Path
 from django.conf import settings
 
 from capabilities.models import Identity
+from capabilities.rules.legacy_text import list_lost_results
 from deployments.lifecycle.chain.waits import build_never_met_refusal
 from deployments.models import Allocation
 from deployments.spec.formats.archives import InvalidArchiveError, extract_subarchive, open_archive_file
-from deployments.spec.formats.results import AttemptResults, list_lost_results
+from deployments.spec.formats.results import AttemptResults
 from deployments.storage.files.services import load_recorded_results
 from node.workers.stopping import raise_if_stopping
 from workers.storage.files.bundle_builder import BundleBuilder

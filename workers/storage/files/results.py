@@ -21,6 +21,7 @@ from typing import Final, Self
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import measure_free_bytes
+from capabilities.rules.legacy_text import describe_retained_path, list_lost_results
 from deployments.models import Allocation
 from deployments.spec.formats.archives import (
     BUFFER_BYTES,
@@ -33,7 +34,7 @@ from deployments.spec.formats.archives import (
     open_archive_file,
     open_chunk_stream,
 )
-from deployments.spec.formats.results import AttemptResults, describe_retained_path, list_lost_results
+from deployments.spec.formats.results import AttemptResults
 from deployments.storage.files.services import record_results
 from node.machine.rules.quantities import format_byte_size
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping

@@ -13,6 +13,7 @@ from functools import partial
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.legacy_text import is_building_image
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.cursor import Cursor, unpack_log_pieces
 from deployments.access.logs.query import PREVIOUS, LogQuery
@@ -28,7 +29,7 @@ from deployments.spec.ensemble.secrets import list_allocation_secrets
 from deployments.storage.secret.rules.masking import render_placeholders
 from deployments.storage.secret.services import load_secret_masks
 from node.workers.selectors import list_absence_reasons
-from workers.executors.base import BUILDING, Cause, ExecutorError
+from workers.executors.base import Cause, ExecutorError
 from workers.remote import logs
 from workers.storage.site.attempts import LOG, fetch_stored_logs, has_log_copy, load_stored_attempts
 from workers.streams import stream_requests
@@ -328,7 +329,7 @@ def _follow_build(
 
 def _has_build_log(allocation: Allocation) -> bool:
     """Say whether the preparation of an allocation without an attempt builds its image, or has built it."""
-    return allocation.progress.startswith(BUILDING) or has_stored_output(allocation, 1)
+    return is_building_image(allocation.progress) or has_stored_output(allocation, 1)
 
 
 def _build_attempt_notice(allocation: Allocation, attempt: int) -> list[LogPiece]:
@@ -345,7 +346,7 @@ def _has_started(allocation: Allocation) -> bool:
     The log of one whose image is being built begins with the output of the build.
     """
     has_ended = allocation.status in states.ALLOCATION_TERMINAL
-    writes = allocation.status != Allocation.Status.PENDING or allocation.progress.startswith(BUILDING)
+    writes = allocation.status != Allocation.Status.PENDING or is_building_image(allocation.progress)
     return allocation.attempt > 0 and (has_ended or writes)
 
 

@@ -69,7 +69,7 @@ def decode_source(
         report.error("", mark, f"the character U+{ord(bad[0]):04X} is not allowed", hint)
         return None
     if len(text) * 4 > max_bytes and len(text.encode("utf-8")) > max_bytes:
-        report_too_large(report, max_bytes)
+        report_too_large(report, max_bytes, too_large_hint)
         return None
     return text
 

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from capabilities.rules.legacy_text import describe_retained_path
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE
 from deployments.access.logs.text import LogPiece, build_broken_notice
-from deployments.spec.formats.results import describe_retained_path
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.deployment.waiting import print_result_hints
 from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
