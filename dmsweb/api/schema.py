@@ -34,6 +34,7 @@ PROBLEM: dict[str, Any] = {
 }
 
 AFFECTED_WORK = {
+    "readOnly": True,  # a schema such as Empty also describes requests, which must not send it
     "type": "array",
     "items": {"type": "string"},
     "description": "Warnings about paused, scheduled or waiting work from which the request has taken something.",
