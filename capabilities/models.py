@@ -68,10 +68,10 @@ class Identity(models.Model):
 
 
 class Anchor(Recorded):
-    """One entry of a capability context: a root, a token under require, provide or revoke, or an ended site."""
+    """One entry of a capability context: a root DID, a require, provide or revoke token, or a blocked DID."""
 
     class Kind(models.TextChoices):
-        """The list of the context to which the entry belongs. `ended` takes all rights here from a DID."""
+        """The list that the entry belongs to. `ended` removes all of a DID's rights on this site."""
 
         ROOT = "root"
         REQUIRE = "require"
@@ -122,7 +122,7 @@ class Anchor(Recorded):
 
 
 class Context(Recorded):
-    """A capability context other than the node's own (`dms`). It names the anchors of one key."""
+    """A named set of anchors for one key. The node's own context (`dms`) has no row."""
 
     recorded_key = "name"
 
@@ -136,7 +136,7 @@ class Context(Recorded):
 
 
 class Token(Recorded):
-    """A token that was issued here: by the site, by one of its people, or by the key of another context."""
+    """A token issued on this site: by the site itself, by one of its users, or by the key of another context."""
 
     not_recorded = ("nonce", "document", "former_of", "warned_at")
 

@@ -261,7 +261,7 @@ def remove_root_anchor(did: str) -> None:
 def is_root(identity: Identity) -> bool:
     """Say whether `identity` may do everything: it is the site's own node or a root, and no API token limits it."""
     scope = get_api_scope(identity)
-    if scope is not None and not scope.whole:
+    if scope is not None and not scope.is_unrestricted:
         return False
     cached = identity.__dict__.get("_remembers")
     context = cached[0] if cached else selectors.get_site_context()

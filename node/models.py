@@ -33,7 +33,7 @@ from node.storage.models import SiteStorage as SiteStorage
 from node.storage.models import StoredFile as StoredFile
 from node.volume.models import Volume as Volume
 
-# Fields that a list does not need when it only names a node.
+# Large columns to defer when a list shows only the node's name.
 DOCUMENTS = ("hardware", "executors", "location", "price", "preferences", "public_key")
 
 
@@ -45,10 +45,10 @@ class OwnNodes(models.Manager["Node"]):
 
 
 class Node(Recorded):
-    """A node: one of this site, or one with which another site has bid. The fields are grouped by who writes them.
+    """A node of this site, or a node for which another site has bid. Fields are grouped by who writes them.
 
-    A node has the original's four ids: UUID (primary key), CID of the public key record, libp2p peer id, DID.
-    `objects` are this site's nodes, `known` are all.
+    As in the original DMS, a node has four ids: UUID (primary key), CID of the public key record, libp2p peer id
+    and DID. The manager `objects` returns this site's nodes; `known` returns all nodes.
     """
 
     not_recorded = (
@@ -161,9 +161,9 @@ class Node(Recorded):
 
 
 class BenchmarkRun(models.Model):
-    """One benchmark of a node. The newest one that is done has the figures that count.
+    """One benchmark run on a node. The results of the newest successful run apply.
 
-    wanted -> running -> done or failed. The sweep fails a running one whose worker ended.
+    wanted -> running -> done or failed. The periodic sweep marks a run as failed if its worker has exited.
     """
 
     class Status(models.TextChoices):
@@ -201,7 +201,7 @@ class BenchmarkRun(models.Model):
 
 
 class Onboarding(Recorded):
-    """The offer of a node. Without this row the node offers nothing."""
+    """The resources that a node offers. A node without this row is not onboarded and offers nothing."""
 
     not_recorded = ("generation", "over_ram_bytes", "gpu_faults", "updated_at")
 
@@ -235,15 +235,17 @@ class Onboarding(Recorded):
 
 
 class Reservation(models.Model):
-    """One line of the ledger: resources of a node that are reserved for one allocation.
+    """A ledger entry: resources of a node that are reserved for one allocation.
 
-    A line is committed (the original says locked) and becomes allocated when the allocation starts. It is deleted
-    when it is released. A committed line expires by itself. A line with `predecessors` shares their room, and stays
-    committed while one of them has a line on the node. The same holds for its `lenders`.
+    A reservation starts as committed ("locked" in the original DMS), becomes allocated when the allocation starts,
+    and is deleted on release. A committed reservation expires at `expires_at`.
+
+    A reservation can share the capacity of what it replaces: other deployments (`predecessors`), or reservations of
+    its own deployment (`lenders`). It stays committed while any of those still holds a reservation on the node.
     """
 
     class State(models.TextChoices):
-        """The states of a line."""
+        """The states of a reservation."""
 
         COMMITTED = "committed"
         ALLOCATED = "allocated"
@@ -273,7 +275,10 @@ class Reservation(models.Model):
 
 
 class PortReservation(models.Model):
-    """One port of a node that is reserved for one allocation. A port has one holder, and may have heirs."""
+    """A port of a node that is reserved for one allocation.
+
+    Only one allocation holds a port at a time. Rows with `heir` set are successors that wait for its release.
+    """
 
     node = models.ForeignKey(Node, on_delete=models.PROTECT, related_name="ports")
     port = models.PositiveIntegerField()
@@ -296,9 +301,10 @@ class PortReservation(models.Model):
 
 
 class KeptContainer(models.Model):
-    """An ended container or sandbox that stays on a node, with the size of its files.
+    """An exited container or sandbox that is kept on a node, with the size of its files.
 
-    The row stays while a further attempt runs in it, but counts only while its allocation has no line in the ledger.
+    The row remains while a later attempt reuses the container. Its size counts as used disk only while the
+    allocation has no reservation.
     """
 
     node = models.ForeignKey(Node, on_delete=models.CASCADE, related_name="kept_containers")
@@ -317,7 +323,7 @@ class KeptContainer(models.Model):
 
 
 class UsageSample(models.Model):
-    """The use of the machine by all programs at one moment."""
+    """The resource usage of the whole machine at one moment."""
 
     node = models.ForeignKey(Node, on_delete=models.CASCADE, related_name="samples")
     at = models.DateTimeField(default=timezone.now)
@@ -335,8 +341,7 @@ class UsageSample(models.Model):
 
 
 class ForeignContainer(models.Model):
-    """An external container: one on a node's engine that the node did not start. The site shows it and never changes
-    it."""
+    """A container on a node's engine that the node did not start. The site lists it but never changes it."""
 
     node = models.ForeignKey(Node, on_delete=models.CASCADE, related_name="foreign_containers")
     executor = models.CharField(max_length=16, help_text="Whose engine it is on.")
@@ -368,7 +373,7 @@ class ForeignContainer(models.Model):
 
 
 class NodeEvent(models.Model):
-    """One line of a node's timeline."""
+    """One event on a node's timeline."""
 
     node = models.ForeignKey(Node, on_delete=models.CASCADE, related_name="events")
     at = models.DateTimeField(default=timezone.now)
@@ -385,8 +390,10 @@ class NodeEvent(models.Model):
 
 
 class LoggerSettings(Recorded):
-    """How a node's processes log and where they send lines. Without this row the environment sets the level, and no
-    lines are sent."""
+    """The log level and log export settings of a node.
+
+    Without this row, the environment sets the level and no logs are exported.
+    """
 
     not_recorded = ("updated_at",)
 

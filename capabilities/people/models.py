@@ -53,7 +53,7 @@ class Organisation(Recorded):
 
 
 class JoinRequest(Recorded):
-    """A person's request to join an organisation, until somebody answers it."""
+    """A person's pending request to join an organisation."""
 
     organisation = models.ForeignKey(Organisation, on_delete=models.CASCADE, related_name="join_requests")
     identity = models.ForeignKey(
@@ -71,7 +71,7 @@ class JoinRequest(Recorded):
 
 
 class Membership(Recorded):
-    """A person's place in an organisation."""
+    """A person's membership of an organisation."""
 
     class Level(models.TextChoices):
         """The level of a member: an owner may change everything, an admin the members and teams."""

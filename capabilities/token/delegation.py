@@ -1,4 +1,4 @@
-"""Delegation of tokens that a context received: it issues new tokens that rest on its provide anchors."""
+"""Delegates the tokens that a context has received, by issuing new tokens chained to its provide anchors."""
 
 from __future__ import annotations
 
@@ -26,11 +26,13 @@ def delegate_received_tokens(
     self_sign: SelfSign = "no",
     anchor: str = "",
 ) -> tuple[Token, ...]:
-    """Issue delegations to the DID `subject`, one for each provide anchor of `context` that covers everything.
+    """Issue one delegation to the DID `subject` for each provide anchor of `context` that covers the whole request.
 
-    With `anchor`, the key of a provide anchor, they rest on this one only and have its audience. With `expires_ns` 0,
-    each expires with its anchor. They are for use on other sites, and are stored so that people can list, renew and
-    revoke them. If no anchor covers everything, raises Refusal with a reason for each wrong field.
+    `anchor` restricts this to the provide anchor with that key, whose audience becomes the default. If `expires_ns`
+    is 0, each delegation expires with its anchor. The delegations are for use on other sites; they are stored so
+    that users can list, renew and revoke them.
+
+    Raises Refusal, with a reason for each offending field, if no anchor covers the request.
     """
     issuer_context = load_context(context)
     anchors = issuer_context.list_roots(time.time_ns()).provide

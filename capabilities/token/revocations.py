@@ -1,11 +1,10 @@
-"""Revocations: verified, stored, and listed in the order of their arrival.
+"""Verifies and stores revocations, and lists them in order of arrival.
 
-Other packages register a function that gets each new revocation (`add_revocation_listener`), because this one knows
-no peers.
+This package does not know about peers. Packages that forward revocations subscribe with `add_revocation_listener`.
 
-Anybody can create keys and sign revocations of tokens that never existed. So the number of revocations from other sites
-is limited: each issuer that is known here has a limit of its own, and those of unknown issuers count towards the limit
-of the site that sends them.
+Anybody can create keys and sign revocations of tokens that never existed, so the number accepted from other sites
+is limited. Each known issuer has its own limit; revocations by unknown issuers count towards the sending site's
+limit.
 """
 
 from __future__ import annotations
@@ -31,9 +30,9 @@ from capabilities.token.rules.token_format import Token, TokenError, swap_issuer
 logger = logging.getLogger(__name__)
 # All unknown sites share one limit, under this name in `Anchor.brought_by`.
 UNKNOWN_SITES = "strangers"
-# A reader gets so many earlier rows again: when it read last, some of them may not have been committed yet.
-OVERLAP = 50
-KEY_MAX = 255  # what `Anchor.key` holds
+# Each page repeats this many ids before the cursor, because they may have been uncommitted during the last read.
+CURSOR_OVERLAP = 50
+KEY_MAX = 255  # the max_length of `Anchor.key`
 Listener = Callable[[Sequence[Token]], None]
 _listeners: list[Listener] = []
 
@@ -45,16 +44,16 @@ def add_revocation_listener(listener: Listener) -> None:
 
 
 def publish_revocations(tokens: Sequence[Token]) -> None:
-    """Pass revocations that were just stored to all registered functions."""
+    """Pass newly stored revocations to all listeners."""
     for listener in _listeners:
         listener(tokens)
 
 
 def accept_revocations(tokens: Iterable[Token], *, by: str = "", publish: bool = True) -> int:
-    """Store the new revocations; return their number. Raises TokenError at the first invalid one.
+    """Store the revocations that are new, and return their number. Raises TokenError at the first invalid one.
 
-    Only a token's issuer and holder can sign its end, so the sender (the DID `by`) matters only for the limits.
-    An empty `by` means somebody who may do everything here, and for whom no limit applies.
+    Only a token's issuer or holder can sign its revocation, so the sender's DID (`by`) matters only for the limits.
+    An empty `by` stands for a fully privileged caller, to whom no limit applies.
     """
     now_ns = time.time_ns()
     revocations = list(tokens)
@@ -89,7 +88,7 @@ def accept_revocations(tokens: Iterable[Token], *, by: str = "", publish: bool =
                 )
                 for token in new_by_key.values()
             ],
-            ignore_conflicts=True,
+            ignore_conflicts=True,  # another process may store the same revocation concurrently
         )
         if _mark_tokens_revoked(new_by_key):
             prune_anchors()
@@ -103,9 +102,9 @@ def _select_within_limits(tokens: Sequence[Token], by: str) -> dict[str, str]:
 
     The site's own revocations have no limit: they come back from other sites after an old backup was restored.
     """
-    own = selectors.get_site_identity().did
-    senders = {token.key: "" for token in tokens if token.issuer == own}
-    foreign = [token for token in tokens if token.issuer != own]
+    site_did = selectors.get_site_identity().did
+    senders = {token.key: "" for token in tokens if token.issuer == site_did}
+    foreign = [token for token in tokens if token.issuer != site_did]
     known_dids = _filter_known_dids({by, *(token.issuer for token in foreign)})
     sender = by if by in known_dids else UNKNOWN_SITES
     by_issuer: dict[str, list[str]] = defaultdict(list)
@@ -113,14 +112,21 @@ def _select_within_limits(tokens: Sequence[Token], by: str) -> dict[str, str]:
         by_issuer[token.issuer if token.issuer in known_dids else ""].append(token.key)
     rows = Anchor.objects.filter(context=selectors.CONTEXT, kind=Anchor.Kind.REVOKE)
     for issuer, keys in by_issuer.items():
-        held = rows.filter(key__startswith=f"{issuer}#") if issuer else rows.filter(brought_by=sender)
-        limit = NUMBERS.revocations_of_issuer_max if issuer else NUMBERS.revocations_of_others_max
-        remaining = max(0, limit - held.count())
-        senders |= dict.fromkeys(keys[:remaining], "" if issuer else sender)
+        if issuer:
+            stored = rows.filter(key__startswith=f"{issuer}#")
+            limit = NUMBERS.revocations_of_issuer_max
+            brought_by = ""
+            origin = f"by {issuer}"
+        else:  # unknown issuers count towards the sender's limit
+            stored = rows.filter(brought_by=sender)
+            limit = NUMBERS.revocations_of_others_max
+            brought_by = sender
+            origin = f"by unknown issuers, sent by {by},"
+        remaining = max(0, limit - stored.count())
+        senders |= dict.fromkeys(keys[:remaining], brought_by)
         if len(keys) > remaining:
-            whose = f"by {issuer}" if issuer else f"by unknown issuers, sent by {by},"
             logger.warning(
-                "%d revocations %s are not kept: the limit is %d", len(keys) - remaining, whose, limit
+                "%d revocations %s are not kept: the limit is %d", len(keys) - remaining, origin, limit
             )
     return senders
 
@@ -134,7 +140,7 @@ def _filter_known_dids(dids: set[str]) -> set[str]:
 
 
 def _mark_tokens_revoked(revocations: Mapping[str, Token]) -> int:
-    """Mark the tokens issued here as revoked that their issuers revoked or their holders gave up; return how many."""
+    """Set `revoked_at` on the locally issued tokens that were revoked or waived, and return their number."""
     signers = {token.issuer for token in revocations.values()}
     keys = {*revocations, *map(swap_issuer_and_subject, revocations)}
     rows = TokenRow.objects.filter(Q(issuer__in=signers) | Q(subject__in=signers), revoked_at=None)
@@ -149,8 +155,11 @@ def list_revocations_since(
 ) -> tuple[list[Token], int, bool]:
     """Return the revocations after `cursor`, oldest first, with the next cursor and whether there are more."""
     rows = Anchor.objects.filter(context=selectors.CONTEXT, kind=Anchor.Kind.REVOKE, token__isnull=False)
-    first = max(0, cursor - OVERLAP)
-    page = list(rows.filter(pk__gt=first).order_by("pk").values_list("pk", "token")[: limit + OVERLAP + 1])
-    has_more = len(page) > limit + OVERLAP
-    page = page[: limit + OVERLAP]
-    return [Token.parse(document) for _, document in page], (page[-1][0] if page else cursor), has_more
+    after_id = max(0, cursor - CURSOR_OVERLAP)
+    page_size = limit + CURSOR_OVERLAP
+    # One extra row shows whether there is another page.
+    page = list(rows.filter(pk__gt=after_id).order_by("pk").values_list("pk", "token")[: page_size + 1])
+    has_more = len(page) > page_size
+    page = page[:page_size]
+    next_cursor = page[-1][0] if page else cursor
+    return [Token.parse(document) for _, document in page], next_cursor, has_more

@@ -1,4 +1,4 @@
-"""Reads the tokens that this site issued as trees: each token below the one on which it rests, with its state."""
+"""Arranges the tokens that this site issued into delegation trees, with the state of each token."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from capabilities import selectors
 from capabilities.models import Token
 from capabilities.rules.times import ns_to_datetime
 from capabilities.token import services as grants
-from capabilities.token.rules.tokens import Token as Signed
+from capabilities.token.rules.tokens import Token as SignedToken
 from capabilities.token.rules.tokens import describe_withdrawal
 
-# The pages show at most so many tokens below the first ones, and say so. REST and the command line list all.
+# The maximum number of descendant tokens on a page. The REST API and the command line list all.
 BRANCHES_MAX = 500
 
 
@@ -41,15 +41,15 @@ class TokenTreeNode:
     children: list[TokenTreeNode] = field(default_factory=list)
 
     @property
-    def counts(self) -> bool:
-        """Whether the token gives rights now."""
+    def is_valid(self) -> bool:
+        """Whether the token currently grants its capabilities."""
         return self.state in (TokenState.IN_FORCE, TokenState.ENDS_SOON)
 
 
 def list_top_level_tokens(
     visible: QuerySet[Token], now: datetime, *, search: str = "", past: bool = False
 ) -> QuerySet[Token]:
-    """Return the first tokens of the trees, newest first: those that rest on no `visible` token.
+    """Return the tokens that have no `visible` parent, newest first.
 
     With `past`, include expired and revoked ones. `search` filters by the holder's name or DID, or by a path.
     """
@@ -68,36 +68,40 @@ def list_top_level_tokens(
 def build_token_trees(
     roots: Sequence[Token], visible: QuerySet[Token], now: datetime, *, past: bool = False
 ) -> list[TokenTreeNode]:
-    """Return a tree for each of `roots`, with the tokens that rest on it at any depth."""
+    """Return a tree of descendants for each of `roots`, using one query per level."""
     by_parent: dict[int, list[Token]] = defaultdict(list)
-    count, level = 0, [row.pk for row in roots]
-    while level and count < BRANCHES_MAX:
-        rows = visible.filter(parent__in=level).order_by("pk")
+    count = 0
+    parent_ids = [row.pk for row in roots]
+    while parent_ids and count < BRANCHES_MAX:
+        rows = visible.filter(parent__in=parent_ids).order_by("pk")
         if not past:
             rows = rows.filter(revoked_at=None, expires_at__gt=now)
         children = list(rows[: BRANCHES_MAX - count])
         for row in children:
             by_parent[row.parent_id or 0].append(row)
-        count, level = count + len(children), [row.pk for row in children]
-    soon = {row.pk for row in grants.list_expiring_grants(now)}
+        count += len(children)
+        parent_ids = [row.pk for row in children]
+    expiring_ids = {row.pk for row in grants.list_expiring_grants(now)}
     revoked = selectors.get_site_context().anchors.revoked
-    return [_build_tree_node(row, by_parent, now, soon, revoked) for row in roots]
+    return [_build_tree_node(row, by_parent, now, expiring_ids, revoked) for row in roots]
 
 
 def compute_token_state(
-    row: Token, now: datetime, soon: Container[int], revoked: Container[str]
+    row: Token, now: datetime, expiring_ids: Container[int], revoked: Container[str]
 ) -> tuple[TokenState, str]:
-    """Return the state of a token, and the reason if another token causes it."""
+    """Return the state of a token, and the reason if an ancestor makes it void."""
     if row.revoked_at is not None:
         return TokenState.REVOKED, ""
     if row.expires_at <= now:
         return TokenState.EXPIRED, ""
-    for link in list(Signed.parse(row.document).iter_chain())[1:]:
-        if how := describe_withdrawal(link, revoked):
-            return TokenState.VOID, f"a token on which it rests is {how}"
+    for link in list(SignedToken.parse(row.document).iter_chain())[1:]:
+        if withdrawal := describe_withdrawal(link, revoked):
+            return TokenState.VOID, f"a token on which it rests is {withdrawal}"
         if ns_to_datetime(link.expires_ns) <= now:
             return TokenState.VOID, "a token on which it rests has expired"
-    return (TokenState.ENDS_SOON, "") if row.pk in soon else (TokenState.IN_FORCE, "")
+    if row.pk in expiring_ids:
+        return TokenState.ENDS_SOON, ""
+    return TokenState.IN_FORCE, ""
 
 
 def collect_tree_dids(branches: Iterable[TokenTreeNode]) -> set[str]:
@@ -112,9 +116,9 @@ def _build_tree_node(
     row: Token,
     by_parent: dict[int, list[Token]],
     now: datetime,
-    soon: Container[int],
+    expiring_ids: Container[int],
     revoked: Container[str],
 ) -> TokenTreeNode:
-    state, reason = compute_token_state(row, now, soon, revoked)
-    children = [_build_tree_node(child, by_parent, now, soon, revoked) for child in by_parent[row.pk]]
+    state, reason = compute_token_state(row, now, expiring_ids, revoked)
+    children = [_build_tree_node(child, by_parent, now, expiring_ids, revoked) for child in by_parent[row.pk]]
     return TokenTreeNode(row, state, reason, children)

@@ -1,4 +1,4 @@
-"""Renews grants, and finds those that end soon."""
+"""Renews grants, and finds those that expire soon."""
 
 from __future__ import annotations
 
@@ -19,24 +19,27 @@ from capabilities.people.models import RoleHolding
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_identity
-from capabilities.token.rules.tokens import Token as Signed
+from capabilities.token.rules.tokens import Token as SignedToken
 from capabilities.token.rules.tokens import allows_delegation
 
 WARN_BEFORE: Final = timedelta(days=14)
-WARN_DIVISOR: Final = 4  # of a short grant, only the last quarter
+WARN_DIVISOR: Final = 4  # for a short grant, warn only in the last quarter of its lifetime
 
 
 def is_expiring_soon(created_at: datetime, expires_at: datetime, now: datetime) -> bool:
-    """Say whether a valid grant ends within 14 days, and is in the last quarter of its lifetime."""
-    return now < expires_at <= now + min(WARN_BEFORE, (expires_at - created_at) / WARN_DIVISOR)
+    """Return whether a valid grant expires within 14 days, and is in the last quarter of its lifetime."""
+    lifetime = expires_at - created_at
+    warning_period = min(WARN_BEFORE, lifetime / WARN_DIVISOR)
+    return now < expires_at <= now + warning_period
 
 
-def reissue_token(row: Token, key: Signer) -> Signed:
+def reissue_token(row: Token, key: Signer) -> SignedToken:
     """Return a new token like `row` with the same lifetime, signed by the `key` of its context.
 
-    A delegation rests on the provide anchor that lasts longest. Raises Refusal if none outlasts `row`.
+    A delegation is chained to the provide anchor that lasts longest. Raises Refusal if none outlasts `row`.
     """
-    context, old = load_context(row.context), Signed.parse(row.document)
+    context = load_context(row.context)
+    old = SignedToken.parse(row.document)
     expires_ns = time.time_ns() + int((row.expires_at - row.created_at).total_seconds() * 1e9)
     claims: dict[str, Any] = {
         "subject": old.subject,
@@ -47,11 +50,11 @@ def reissue_token(row: Token, key: Signer) -> Signed:
     }
     if old.chain is None:
         return context.grant(key, expires_ns=expires_ns, **claims)
-    ends = {
+    expiry_by_key = {
         parent.key: min(link.expires_ns for link in parent.iter_chain()) for parent in context.anchors.provide
     }
-    for parent in sorted(context.anchors.provide, key=lambda parent: -ends[parent.key]):
-        until_ns = min(expires_ns, ends[parent.key])
+    for parent in sorted(context.anchors.provide, key=lambda parent: -expiry_by_key[parent.key]):
+        until_ns = min(expires_ns, expiry_by_key[parent.key])
         if until_ns > old.expires_ns and allows_delegation(
             parent,
             issuer=context.did,
@@ -72,12 +75,12 @@ def reissue_token(row: Token, key: Signer) -> Signed:
 
 
 def list_expiring_grants(now: datetime) -> list[Token]:
-    """Return the grants that end soon and that no later grant replaces.
+    """Return the grants that expire soon and that no later grant replaces.
 
     Tokens of roles are left out, because the site renews them itself. So are invoke tokens: the site issues them for a
     single link or ensemble, while people grant delegate tokens.
     """
-    later = Token.objects.filter(
+    replacements = Token.objects.filter(
         issuer=OuterRef("issuer"),
         subject=OuterRef("subject"),
         capabilities=OuterRef("capabilities"),
@@ -87,7 +90,7 @@ def list_expiring_grants(now: datetime) -> list[Token]:
         revoked_at=None,
         expires_at__gt=OuterRef("expires_at"),
     )
-    held = RoleHolding.objects.filter(token=OuterRef("pk"))
+    role_holdings = RoleHolding.objects.filter(token=OuterRef("pk"))
     rows = Token.objects.filter(
         action="delegate",
         revoked_at=None,
@@ -95,19 +98,24 @@ def list_expiring_grants(now: datetime) -> list[Token]:
         expires_at__gt=now,
         expires_at__lte=now + WARN_BEFORE,
     )
-    rows = rows.exclude(Exists(held)).exclude(Exists(later)).select_related("owner").order_by("expires_at")
+    rows = (
+        rows.exclude(Exists(role_holdings))
+        .exclude(Exists(replacements))
+        .select_related("owner")
+        .order_by("expires_at")
+    )
     return [row for row in rows if is_expiring_soon(row.created_at, row.expires_at, now)]
 
 
-def renew_grant(row: Token, by: Identity | None = None, key: Signer | None = None) -> Signed:
-    """Issue a new token like `row` with the same lifetime. The earlier one stays valid until it expires.
+def renew_grant(row: Token, by: Identity | None = None, key: Signer | None = None) -> SignedToken:
+    """Issue a new token with the same claims and lifetime as `row`. The old one stays valid until it expires.
 
-    If `row` is an anchor (such as the membership of another site), anchor the new token too, so that tokens that rest
-    on it stay valid. `by` is the person who asks, or None on the machine itself. Only the issuer can renew a token:
-    `key` is the key of the context that issued it, if somebody has to unlock it.
+    If `row` is an anchor (such as the membership of another site), the new token is anchored too, so that tokens
+    that depend on it stay valid. `by` is the requesting user, or None for a local command. Only the issuer can
+    renew a token; pass the issuing context's `key` if it has to be unlocked.
 
-    Raises Refusal for revoked tokens, for tokens of a role, which are renewed with it, and for invoke tokens, which are
-    for one link.
+    Raises Refusal for revoked tokens, for role tokens, which are renewed with the role, and for invoke tokens,
+    which serve a single link.
     """
     if row.revoked_at is not None:
         raise Refusal(
@@ -131,7 +139,7 @@ def renew_grant(row: Token, by: Identity | None = None, key: Signer | None = Non
             hint=f"create another link, or grant the capabilities: {DMS} cap grant",
         )
     lifetime = row.expires_at - row.created_at
-    signed = Signed.parse(row.document)
+    signed = SignedToken.parse(row.document)
     options = {"topics": row.topics, "depth": signed.depth}
     node = get_site_identity()
     # Sign outside the transaction: a hardware wallet waits until somebody confirms.
@@ -159,7 +167,7 @@ def renew_grant(row: Token, by: Identity | None = None, key: Signer | None = Non
 
 
 def claim_expiry_warnings(now: datetime | None = None) -> list[Token]:
-    """Return the grants that end soon and for which nobody was warned yet. Each is returned only once."""
+    """Return the grants that expire soon and for which nobody was warned yet. Each is returned only once."""
     claimed = []
     for row in list_expiring_grants(now or timezone.now()):
         # A conditional UPDATE, so that only one of two simultaneous sweeps warns.

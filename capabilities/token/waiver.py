@@ -1,7 +1,7 @@
-"""Waivers: the holder of a token gives it up, and every site learns of it as of a revocation.
+"""Waivers: a holder gives up a token, and other sites learn of it in the same way as of a revocation.
 
-The holder signs a revocation in which issuer and subject have changed places. Sites of releases without waivers keep it
-and pass it on like the revocation of a token that they never saw.
+A waiver is a revocation signed by the holder, with issuer and subject swapped. Releases without waiver support
+store and forward it as the revocation of an unknown token.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from capabilities.token.rules import tokens
 
 
 def waive_tokens(held_tokens: Iterable[tokens.Token], key: Signer) -> tuple[tokens.Token, ...]:
-    """Give up tokens whose subject has `key`, all of them or none; return the waivers. This cannot be undone."""
+    """Atomically waive tokens held by the owner of `key`, and return the waivers. This cannot be undone."""
     waivers = tuple(tokens.issue_waiver(key, token) for token in held_tokens)
     add_anchors(selectors.CONTEXT, revoke=waivers)
     return waivers
 
 
 def waive_own_token(identity: Identity, number: int, key: str) -> tuple[tokens.Token, ...]:
-    """Give up the token with this number or key that `identity` holds here. A root may also name one of the node's.
+    """Waive the token of `identity` with this number or key. A root may also waive one of the node's tokens.
 
-    With the token of a role, its former tokens that are still valid go, too.
+    Waiving a role token also waives the role's earlier tokens that are still valid.
     """
     rows = selectors.select_token_by_key(key) if key else Token.objects.filter(pk=number)
     row = rows.filter(subject=identity.did, revoked_at=None).first()

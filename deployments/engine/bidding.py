@@ -258,9 +258,9 @@ class Bidder:
                     now,
                     predecessors=list_pending_predecessors(deployment),
                     offers=[to_remote_offer(bid) for bid in offered],
-                    charged=bool(remote)
+                    adds_cost=bool(remote)
                     and is_new_work_at_sites(facts, {bid.node.site for bid in remote.values()}),
-                    counted=is_already_admitted(facts),
+                    holds_quota=is_already_admitted(facts),
                 )
                 if facts.waking:
                     # Those on other sites follow by the usual rule, in the order of their dependencies.

@@ -1,4 +1,4 @@
-"""The rows of this room, a module for each topic. All other code imports them from here."""
+"""The models of this app, in one module per topic. All other code imports them from here."""
 
 from deployments.models.allocation import (
     PAUSED_INSTANCE,

@@ -22,24 +22,28 @@ from node.machine.rules.resources import Resources
 from node.models import Node
 from node.volume.person_keys import build_keeper_id
 
-# The attempt that runs has to end: for good, or for the next one.
+# The running attempt must stop, either permanently or for a restart.
 STOPPING = Q(desired__in=sorted(UNWANTED)) | Q(desired_attempt__gt=F("attempt"))
-# Its node was told to run it. One that never began still has the count of the attempts before it.
+# The node has asked its executor to run the instance. `attempt` cannot show this, because an instance that never
+# started still counts the attempts of its predecessors.
 START_REQUESTED = ~Q(execution_id="") | Q(started_at__isnull=False)
 SERVING_OR_SPARE = Q(current=True) | Q(spare=True, desired__in=[Desired.HOLD, Desired.STANDBY])
-# It is on its way from one attempt to the next.
+# The instance is between two attempts.
 RESTARTING = Q(desired=Desired.RUN) & (Q(desired_attempt__gt=F("attempt")) | Q(restart_at__isnull=False))
-# It was evicted, and waits for its machine; see `Allocation.paused`.
+# The instance was evicted and waits for its machine; see `Allocation.paused`.
 PAUSED_INSTANCE = Q(evicted=True, desired=Desired.STOP) & ~Q(status=states.AllocationStatus.COMPLETED)
-# A site that was offline hears of an end late, and only then can fetch the log and the results.
+# A site that was offline learns late that an instance has ended, and only then can fetch its log and results.
 END_KNOWN_AT = Coalesce("end_reported_at", "ended_at")
 
 
 class Allocation(Recorded):
-    """An instance: one allocation of a version on one node. Its row is never reused or deleted to move it.
+    """An instance: one allocation of one version, placed on one node.
 
-    The fields `desired...` are its wish. `status` and what follows it are the facts that its node reports. If an
-    attempt is followed by another one, the transaction that records its end sets the status back to pending.
+    Moving an allocation creates a new row; the old row is neither reused nor deleted.
+
+    The `desired*` fields hold the desired state. `status` and the fields after it hold the state that the node
+    reports. If another attempt follows, the transaction that records the end of an attempt also resets the status
+    to pending.
     """
 
     not_recorded = (
@@ -77,7 +81,7 @@ class Allocation(Recorded):
         related_name="instances",
         related_query_name="allocations",
     )
-    # A version goes only with its deployment.
+    # Versions are only deleted together with their deployment.
     version = models.ForeignKey("deployments.Version", on_delete=models.DO_NOTHING, related_name="+")
     round = models.PositiveIntegerField(
         default=0, help_text="The bidding round that placed it. With its name, that names it on every site."
@@ -259,7 +263,7 @@ class Allocation(Recorded):
             models.Index(fields=["deployment", "node"], name="allocation_of_part"),
             models.Index(fields=["execution_id"], name="allocation_of_execution"),
             models.Index(fields=["id"], condition=Q(checkpoint_due=True), name="allocation_checkpoint_due"),
-            # These serve the lists of one person, of everybody, and of one status.
+            # For lists filtered by owner, unfiltered, and filtered by status.
             models.Index(
                 fields=["owner", "-created_at", "id", "deployment", "status", "type", "executor", "current"],
                 name="allocation_listed",
@@ -279,27 +283,27 @@ class Allocation(Recorded):
 
     @property
     def public_id(self) -> str:
-        """The id of its allocation, which stays when that moves."""
+        """The allocation's id, which stays the same when the allocation moves."""
         return to_public_allocation_id(self.id)
 
     @property
     def instance_id(self) -> str:
-        """The id that means this instance, whether it serves or not."""
+        """The id of this particular instance, whether or not it is the current one."""
         return to_instance_id(self.id)
 
     @property
     def instance_name(self) -> str:
-        """The same within its deployment: `node.allocation~round`."""
+        """The instance id without the deployment prefix: `node.allocation~round`."""
         return self.instance_id.partition("_")[2]
 
     @property
     def replaced_instance_id(self) -> str | None:
-        """The `instance_id` of the instance whose place it took."""
+        """The `instance_id` of the instance that this one replaced."""
         return self.replaces_id and to_instance_id(self.replaces_id)
 
     @property
     def parsed_spec(self) -> AllocationSpec:
-        """Its `spec`, parsed. The node has added addresses of others and unnamed volumes to its version's."""
+        """The parsed `spec`: that of the version, plus other allocations' addresses and anonymous volumes."""
         return AllocationSpec.load(self.spec, name=self.name)
 
     @property
@@ -310,12 +314,12 @@ class Allocation(Recorded):
 
     @property
     def resources(self) -> Resources:
-        """The resources that it was granted."""
+        """The resources that the node has committed to this instance."""
         return Resources.parse(self.granted)
 
     @property
     def bindings(self) -> tuple[PortBinding, ...]:
-        """Its public ports."""
+        """The public ports, each with the private port that it maps to."""
         return tuple(
             PortBinding(port["public"], port["private"], port["protocol"], port.get("address", ""))
             for port in self.ports
@@ -323,7 +327,7 @@ class Allocation(Recorded):
 
     @property
     def stopping(self) -> bool:
-        """Whether its attempt has to end; see `STOPPING`."""
+        """Whether the current attempt must stop; see `STOPPING`."""
         return self.desired in UNWANTED or self.desired_attempt > self.attempt
 
     @property
@@ -333,16 +337,16 @@ class Allocation(Recorded):
 
     @property
     def restarting(self) -> bool:
-        """Whether it is on its way to the next attempt; see `RESTARTING`."""
+        """Whether the instance is between two attempts; see `RESTARTING`."""
         return self.desired == Desired.RUN and (
             self.desired_attempt > self.attempt or self.restart_at is not None
         )
 
     @property
     def startable(self) -> bool:
-        """Whether `start` has something to do: it has ended, or somebody has asked for that."""
+        """Whether `start` would have an effect: the instance has ended, or a stop was requested."""
         if self.paused:
-            return False  # it starts as soon as its machine takes it
+            return False  # it resumes automatically when its machine accepts work again
         return self.status in ALLOCATION_TERMINAL or self.desired == Desired.STOP
 
     @property
@@ -352,33 +356,35 @@ class Allocation(Recorded):
 
     @property
     def storage_owner_key(self) -> str:
-        """For whom the node keeps its files and images: its owner, or one person of the site that owns it."""
+        """The key under which the node stores its files and images: the owner, or a user of the owning site."""
         return build_keeper_id(self.owner.did, self.deployment.person)
 
     @property
     def why(self) -> str:
-        """The cause of its end in words."""
+        """A readable description of why the instance ended."""
         return describe_cause(self.reason, self.detail)
 
     @property
-    def why_replaced(self) -> str:
-        """Why it had to go: what its owner or the engine wanted, or else the cause of its end."""
+    def replacement_reason(self) -> str:
+        """Why the instance was replaced: the reason for the stop request, or else the reason it ended."""
         return self.desired_why or self.why
 
     @property
     def standing(self) -> str:
-        """The status as people see it: `node lost` instead of `running`, `standby` instead of `pending`."""
+        """The status for display, such as `node lost` instead of `running`, or `standby` instead of `pending`."""
         if self.status == self.Status.PENDING and self.desired == Desired.STANDBY:
             return self.Status.STANDBY
         if self.paused and self.status in ALLOCATION_TERMINAL:
             return "paused"
         if self.status == self.Status.FAILED and self.reason == Cause.EVICTED:
             return "evicted"
-        return "node lost" if self.status == self.Status.RUNNING and self.node.lost_at else self.status
+        if self.status == self.Status.RUNNING and self.node.lost_at:
+            return "node lost"
+        return self.status
 
     @property
     def awaits(self) -> str:
-        """The step that its wish still waits for, in words; empty if none, or if `restart_why` says it."""
+        """A description of the pending step towards the desired state; empty if there is none, or for a restart."""
         if self.status in ALLOCATION_TERMINAL:
             return ""
         if self.desired in UNWANTED:
@@ -386,9 +392,8 @@ class Allocation(Recorded):
         if self.desired != Desired.STANDBY:
             return ""
         if self.spare:
-            return (
-                f"{'prepared' if self.prepared_at else 'being prepared'} to take over if its primary is lost"
-            )
+            readiness = "prepared" if self.prepared_at else "being prepared"
+            return f"{readiness} to take over if its primary is lost"
         if self.prepared_at:
             return "prepared; it starts when what it replaces has ended"
         return "being prepared, while what it replaces goes on"

@@ -1,4 +1,4 @@
-"""Arrays and their tasks. Only a task whose turn has come has a deployment."""
+"""Arrays and their tasks. A task gets a deployment only when it is submitted to the queue."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class Array(Recorded):
 
     @property
     def series(self) -> str:
-        """The mark of the deployments of its tasks."""
+        """The value of `Deployment.series` for its tasks."""
         return f"{ARRAY_SERIES_PREFIX}{self.id}"
 
     @property
@@ -100,9 +100,9 @@ class Array(Recorded):
 
 
 class ArrayTask(models.Model):
-    """One index of an array. Each try is a deployment, and only the last one counts.
+    """One index of an array. Each attempt is a deployment, and the latest one determines the state.
 
-    waiting -> queued -> running -> done | failed | cancelled. A try that is to be repeated leads back to waiting.
+    waiting -> queued -> running -> done | failed | cancelled. A retry returns the task to waiting.
     """
 
     array = models.ForeignKey(Array, on_delete=models.CASCADE, related_name="tasks", db_index=False)

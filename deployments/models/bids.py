@@ -9,11 +9,11 @@ from node.models import Node
 
 
 class BidRequest(models.Model):
-    """The bid request of one bidding round, sent for a deployment of this site or received from another site.
+    """The request of one bidding round, sent for a local deployment or received from another site.
 
-    A round of this site is open until its own nodes and all sites that were asked have answered, or until `closes_at`.
-    `closes_at` is empty until a worker starts to collect bids. If that worker dies, the round stays open, and another
-    worker asks all sites again.
+    A local round stays open until this site's nodes and all contacted sites have responded, or until `closes_at`.
+    `closes_at` is null until a worker starts to collect bids. If that worker dies, the round stays open, and
+    another worker sends the request to all sites again.
     """
 
     deployment = models.ForeignKey(
@@ -72,7 +72,7 @@ class BidRequest(models.Model):
 
 
 class Bid(models.Model):
-    """The answer of one node for one ensemble node: a bid, or a refusal with every reason."""
+    """One node's response for one ensemble node: a bid, or a refusal with all its reasons."""
 
     class Verdict(models.TextChoices):
         """The result of a bid."""

@@ -1,4 +1,4 @@
-"""The waits of a deployment or an array that asks for no place yet."""
+"""Dependencies that delay the placement of a deployment or an array."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from django.db import models
 
 
 class Wait(models.Model):
-    """One deployment or array waits for the end of another one, which may be deleted meanwhile.
+    """A dependency of one deployment or array on the end of another, which may be deleted in the meantime.
 
-    It is `met` once that has ended as it should, and its results are stored. The rows stay with who has waited,
-    and are open again when that starts after another run of its predecessor.
+    It is `met` once the predecessor has ended with the required outcome and its results are stored. The row stays
+    with the dependent, and is reset if the dependent is started after another run of the predecessor.
     """
 
     deployment = models.ForeignKey(
@@ -53,5 +53,5 @@ class Wait(models.Model):
         return f"{self.name} {'has ended' if self.any_end else 'has succeeded'}"
 
     def is_met_by(self, key: str, ended_at: datetime | None) -> bool:
-        """Say whether the run that has met it is that of the work with this id and this end."""
+        """Return whether the dependency was met by the run with this id and end time."""
         return self.met and ended_at is not None and (self.after, self.after_ended_at) == (key, ended_at)

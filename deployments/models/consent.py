@@ -1,4 +1,4 @@
-"""The choices about other owners: which of them people accept, and whether this site lends to them."""
+"""Consent between sites: which sites users accept, and whether this site lends its machines."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class OwnMachinesRule(Recorded):
 
 
 class LendingPause(Recorded):
-    """A time in which the site, a machine or a card takes no new work from other sites."""
+    """A period in which the site, a machine or a GPU accepts no new work from other sites."""
 
     by = models.CharField(
         max_length=160, blank=True, help_text="The name of the person who paused, if any did."
@@ -73,11 +73,11 @@ class LendingPause(Recorded):
         return "a GPU in use by its owner" if self.gpu else f"lending paused by {self.by}"
 
     def covers(self, node_id: UUID) -> bool:
-        """Say whether the pause holds for a machine, or for one of its cards."""
+        """Return whether the pause applies to a machine, or to one of its GPUs."""
         return self.node_id in (None, node_id)
 
     def describe(self, machine: str, now: datetime) -> str:
-        """Return the reason and the end, for guests."""
+        """Describe the reason and the end time of the pause, for other sites."""
         if self.gpu:
             return (
                 f"the owner of {machine} uses its GPU; "

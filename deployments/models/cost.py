@@ -20,7 +20,7 @@ from deployments.billing.cost.rules.statement import SignedStatement, StatementS
 
 
 class PriceLimit(Recorded):
-    """The sum for an hour above which a person wants to be asked before a deployment starts."""
+    """The hourly price above which a person must approve a deployment before it starts."""
 
     identity = models.OneToOneField(Identity, on_delete=models.CASCADE, related_name="price_limit")
     amount = models.CharField(max_length=40, help_text="For an hour, as a decimal.")
@@ -52,7 +52,7 @@ class Budget(Recorded):
 
 
 class Between(models.Model):
-    """A row about the work between this site and another one, in one direction."""
+    """The base of records about work between this site and another one, in one direction."""
 
     site = models.CharField(max_length=160, help_text="DID of the other site.")
     given = models.BooleanField(help_text="This site is the provider.")
@@ -62,7 +62,7 @@ class Between(models.Model):
 
 
 class Charge(Between):
-    """A span of the meter, at one price. It has copies of all names, because it outlives its deployment."""
+    """A metered period at one price. It stores copies of all names, because it outlives its deployment."""
 
     kind = models.CharField(max_length=10, choices=[(choice.value, choice.value) for choice in ChargeKind])
     subject = models.CharField(
@@ -111,7 +111,7 @@ class Charge(Between):
 
     @property
     def span(self) -> Span:
-        """Its seconds."""
+        """The metered period, in seconds."""
         return Span(self.start, self.end)
 
 

@@ -24,31 +24,31 @@ from node.models import Node
 from node.pages.rules.states import derive_display_state
 from node.volume.person_keys import KEY_LENGTH
 
-# Long columns that no list of deployments shows; the queries of lists leave them out.
+# Large columns that deployment lists do not show, and therefore defer.
 LIST_DEFERRED_FIELDS = ("reasons",)
-# The same for lists of what belongs to deployments.
+# Columns to defer when a list of related rows joins the deployment.
 RELATED_DEFERRED_FIELDS = (*LIST_DEFERRED_FIELDS, "demand")
-# Whoever locks several deployments does so in this order. A successor comes before its predecessors.
+# Always lock multiple deployments in this order, to avoid deadlocks. A successor sorts before its predecessors.
 LOCK_ORDER = ("-created_at", "pk")
-# The beginning of `Deployment.series` for the tasks of an array, and for the runs of a schedule.
+# Prefixes of `Deployment.series` for the tasks of an array and the runs of a schedule.
 ARRAY_SERIES_PREFIX, SCHEDULE_SERIES_PREFIX = "array:", "schedule:"
 # Inside an OR, SQLite uses the index for a comparison, and reads all rows for IS NOT NULL.
 ASLEEP = models.Q(asleep_at__gt=datetime.fromtimestamp(0, UTC))
 OFF_HOURS = models.Q(off_hours_at__gt=datetime.fromtimestamp(0, UTC))
-# A paused deployment has the status of a stopped one, because programs know that. It has not ended, though.
+# A paused deployment has not ended, but has the status of a stopped one, which existing clients understand.
 PAUSED = ASLEEP | OFF_HOURS
-# These still need their data. Work that was evicted from its machine stays unfinished, so it is among them.
+# Deployments that still need their data. This includes evicted ones, which stay unfinished.
 EXPECTED_TO_RUN = models.Q(status__in=states.UNFINISHED) | PAUSED
-# A service outside its hours is left out, because it gives way to a newer deployment of its name.
+# Excludes a service outside its running hours, because a newer deployment may take over its name.
 HOLDS_NAME = models.Q(status__in=states.UNFINISHED) | ASLEEP
-# Nobody has asked for the end of these.
+# Deployments that nobody has asked to stop.
 IN_SERVICE = models.Q(status__in=states.UNFINISHED, desired=Desired.RUN) | ASLEEP
 
 
 class Deployment(Recorded):
-    """An ensemble that somebody submitted. Its id, name, owner and timeline last.
+    """A submitted ensemble. Its id, name, owner and timeline stay the same across updates.
 
-    It has a wanted version and one wish, `desired`. The engine derives its status (docs/engine.md).
+    `version` and `desired` hold the desired state. The engine derives `status` (docs/engine.md).
     """
 
     not_recorded = (
@@ -133,7 +133,7 @@ class Deployment(Recorded):
     only_tasks = models.BooleanField(default=False)
     version = models.ForeignKey(
         Version,
-        on_delete=models.DO_NOTHING,  # a version goes only with its deployment
+        on_delete=models.DO_NOTHING,  # only deleted together with the deployment
         related_name="+",
         editable=False,
         help_text="The version that is wanted.",
@@ -142,7 +142,7 @@ class Deployment(Recorded):
         Update,
         null=True,
         blank=True,
-        on_delete=models.DO_NOTHING,  # an update goes only with its deployment
+        on_delete=models.DO_NOTHING,  # only deleted together with the deployment
         related_name="+",
         editable=False,
         help_text="The update that is under way.",
@@ -233,7 +233,8 @@ class Deployment(Recorded):
     class Meta:
         ordering = ["-created_at"]
         indexes = [
-            # For every list: it filters, counts and sorts in the index alone, as the rows are long.
+            # A covering index for one owner's lists. Rows are large, so filtering, counting and sorting should not
+            # have to read them.
             models.Index(
                 fields=[
                     "owner",
@@ -311,7 +312,7 @@ class Deployment(Recorded):
 
     @property
     def shown(self) -> str:
-        """The state that people see: the status, or the outcome where Completed would hide it."""
+        """The state for display: the status, or the outcome where Completed would hide it."""
         waits = bool(self.awaits or self.waits_for_machine)
         return derive_display_state(
             self.status, self.outcome, queued=waits, asleep=self.asleep_at is not None
@@ -319,12 +320,12 @@ class Deployment(Recorded):
 
     @property
     def source(self) -> str:
-        """The YAML of the wanted version, as it was submitted."""
+        """The YAML of the desired version, as it was submitted."""
         return self.version.source
 
     @property
     def ensemble(self) -> dict[str, Any]:
-        """The document of the wanted version (V1)."""
+        """The ensemble document (V1) of the desired version."""
         document: dict[str, Any] = self.version.ensemble
         return document
 
@@ -335,12 +336,12 @@ class Deployment(Recorded):
 
     @property
     def is_array_task(self) -> bool:
-        """Whether it is one try of a task of an array."""
+        """Whether the deployment is one attempt at a task of an array."""
         return self.series.startswith(ARRAY_SERIES_PREFIX)
 
     @property
-    def run_of(self) -> str:
-        """The id of the schedule of which it is a run; empty if it is none."""
+    def parent_schedule_id(self) -> str:
+        """The id of the schedule that started this deployment, or an empty string."""
         return (
             self.series.removeprefix(SCHEDULE_SERIES_PREFIX)
             if self.series.startswith(SCHEDULE_SERIES_PREFIX)
@@ -349,17 +350,17 @@ class Deployment(Recorded):
 
     @property
     def stopping(self) -> bool:
-        """Whether its end is wanted, or was."""
+        """Whether a stop was requested. This stays true after the deployment has stopped."""
         return self.desired == Desired.STOP
 
     @property
     def sleeping(self) -> bool:
-        """Whether it sleeps or is falling asleep, and nobody has woken it yet."""
+        """Whether the deployment is stopping or stopped because it was idle, and has not been woken since."""
         return self.asleep_at is not None and self.stopping
 
     @property
     def paused(self) -> bool:
-        """Whether sleep or its hours have stopped it, so that it starts again by itself."""
+        """Whether it was stopped for being idle or outside its running hours, and will restart automatically."""
         down = self.stopping or self.status in states.TERMINAL
         return self.sleeping or (self.off_hours_at is not None and down)
 
@@ -370,12 +371,12 @@ class Deployment(Recorded):
 
     @property
     def launched(self) -> bool:
-        """Whether everything has started once, and it goes on: Running, Updating, or not up for the moment."""
+        """Whether it has fully started once and is still active: Running, Updating, or temporarily down."""
         return self.running_at is not None and self.status in states.LAUNCHED
 
 
 class DeploymentEvent(models.Model):
-    """One line of a deployment's timeline; every change of status adds one."""
+    """One event on a deployment's timeline. Every status change adds one."""
 
     deployment = models.ForeignKey(Deployment, on_delete=models.CASCADE, related_name="events")
     allocation = models.ForeignKey(
@@ -398,7 +399,7 @@ class DeploymentEvent(models.Model):
         ordering = ["at", "id"]
         indexes = [
             models.Index(fields=["deployment", "at"], name="deployment_timeline"),
-            # For the newest lines of all deployments.
+            # For the newest events across all deployments.
             models.Index(fields=["at", "id"], name="deployment_events_newest"),
             models.Index(fields=["id"], condition=models.Q(untold=True), name="deployment_events_untold"),
         ]

@@ -1,4 +1,4 @@
-"""The addresses under which browsers open ports of services, the visits of people there, and the tokens of programs."""
+"""Web addresses of services, with the browser sessions and service tokens that give access to them."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class WebAddress(models.Model):
 
     @property
     def service(self) -> str:
-        """The name of its service. It leads there on whatever ensemble node that is."""
+        """The name of the service that the address routes to, on whichever ensemble node it runs."""
         return self.allocation.partition(".")[2]
 
 
@@ -99,7 +99,7 @@ class Visit(models.Model):
 
 
 class ServiceToken(models.Model):
-    """The access of a program to one web address. It counts while its creator may open the deployment."""
+    """A program's access to one web address. It is valid while its creator may open the deployment."""
 
     address = models.ForeignKey(WebAddress, on_delete=models.CASCADE, related_name="tokens")
     deployment = models.ForeignKey(

@@ -1,4 +1,4 @@
-"""The models of work that waits: the groups that take turns in the queue, and schedules with their runs."""
+"""Fair-share groups of the queue, and schedules with their runs."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from deployments.spec.ensemble.model import IfMissed, IfRunning, Timing
 
 
 class QueueGroup(Recorded):
-    """A team, or a person whose deployments belong to no team: its weight, and what it has used.
+    """The queue weight and past usage of a team, or of a person's deployments outside any team.
 
-    The amounts are those of `UsageHour`. What was used a week before `counted_to` counts half.
+    The amounts are those of `UsageHour`. They decay with a half-life of one week, up to `counted_to`.
     """
 
     not_recorded = ("cpu_held_ms", "ram_held_mib_s", "gpu_held_s", "counted_to")
@@ -55,9 +55,10 @@ def schedule_id() -> str:
 
 
 class Schedule(Recorded):
-    """An ensemble that is deployed anew at certain times, or the hours of one deployment, its `service`.
+    """An ensemble that is deployed at set times, or the running hours of one deployment (`service`).
 
-    It is paused or not. `next_at` moves on in the transaction that stores the runs up to it.
+    A schedule can be paused. `next_at` advances in the same transaction that stores the due runs, so that no run is
+    lost or stored twice.
     """
 
     not_recorded = ("next_at", "reckoned_at", "source", "ensemble", "one_off", "name_owners")
@@ -131,7 +132,7 @@ class Schedule(Recorded):
 
     @property
     def timing(self) -> Timing:
-        """Its times, as an ensemble has them."""
+        """The schedule's times, in the form that an ensemble uses."""
         if self.service_id:
             return Timing(hours=self.when, time_zone=self.time_zone)
         return Timing(self.when, "", self.time_zone, IfRunning(self.if_running), IfMissed(self.if_missed))

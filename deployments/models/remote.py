@@ -12,9 +12,10 @@ from node.workers.claims import Leased
 
 
 class Part(Leased):
-    """The instances of a deployment on the nodes of one other site, as the orchestrator records them.
+    """The orchestrator's record of a deployment's instances on one other site.
 
-    Each change of their wishes raises `generation`. A worker sends the whole wanted part until the site has reached it.
+    Each change of their desired state increments `generation`. A worker resends the full desired state until the
+    site has reached that generation.
     """
 
     State = PartState
@@ -77,10 +78,10 @@ Share = Part
 
 
 class Job(models.Model):
-    """The part of another site's deployment that this site runs, as the provider records it.
+    """The provider's record of the part of another site's deployment that runs here.
 
-    The job has a deployment row for the part that runs here, which advances like any other. This row holds the
-    agreement with the orchestrator, and what the orchestrator has been told.
+    The job has its own deployment row, which the engine advances like any other. This row holds the agreement with
+    the orchestrator, and what has been reported to it.
     """
 
     deployment = models.OneToOneField(

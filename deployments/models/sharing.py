@@ -9,7 +9,7 @@ from deployments.rules.sharing import Level
 
 
 class Sharing(Recorded):
-    """The right of a person in a deployment of somebody else. The team is a column of the deployment."""
+    """A person's access to somebody else's deployment. Team access is stored in `Deployment.team`."""
 
     deployment = models.ForeignKey(
         "deployments.Deployment", on_delete=models.CASCADE, related_name="sharings"

@@ -48,7 +48,7 @@ class Subnet(models.Model):
 
     @property
     def outages(self) -> tuple[Outage, ...]:
-        """The pairs of machines that have no way to each other."""
+        """The pairs of machines that cannot reach each other."""
         return self.parsed_memory.outages
 
 

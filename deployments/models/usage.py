@@ -42,7 +42,7 @@ class UsageHour(models.Model):
 
 
 class Sleep(models.Model):
-    """The room that a deployment left to others on one node while it slept. The row outlasts the deployment."""
+    """The capacity that a sleeping deployment freed on one node. The row outlives the deployment."""
 
     deployment_key = models.CharField(max_length=64, db_index=True, help_text="Id of the deployment.")
     node = models.ForeignKey(Node, on_delete=models.CASCADE, related_name="+")

@@ -1,4 +1,4 @@
-"""The models of versions, of the updates that lead from one to another, and of the hooks that ask for the next one."""
+"""Deployment versions, updates between versions, and the webhooks that trigger updates."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from deployments.rules.states import UpdateState, build_enum_choices
 
 
 class Version(models.Model):
-    """An ensemble as somebody asked for it. It never changes, so every process may keep what it has read of it."""
+    """One submitted revision of an ensemble. It is immutable, so any process may cache it."""
 
     id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
     deployment = models.ForeignKey(
@@ -41,12 +41,12 @@ class Version(models.Model):
         return f"version {self.number} of {self.deployment_id[:8]}"
 
     def save(self, **options: Any) -> None:
-        """Insert the version. Saving it again is an error of the database."""
+        """Insert the version. Saving it a second time raises a database error."""
         super().save(**options | {"force_insert": True})
 
 
 class Update(models.Model):
-    """The change of a running deployment to a version, or its move. `Deployment.update` is the one under way."""
+    """A rollout of a version to a running deployment, or a move. `Deployment.update` is the one in progress."""
 
     deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="updates")
     version = models.ForeignKey(Version, on_delete=models.DO_NOTHING, related_name="updates")
@@ -94,7 +94,7 @@ class Update(models.Model):
 
 
 class Hook(Recorded):
-    """The secret address that applies a deployment again. It counts while its maker may change the deployment."""
+    """A secret webhook URL that reapplies a deployment. It is valid while its creator may change the deployment."""
 
     not_recorded = ("digest", "repositories")
 
@@ -128,8 +128,8 @@ class Hook(Recorded):
 class HookCall(models.Model):
     """One request to a hook.
 
-    waiting -> applying -> applied | unchanged | failed, or back to waiting for another try. A request that
-    asks for nothing is `ignored` from the start, and one to a hook that does not count is `failed`.
+    waiting -> applying -> applied | unchanged | failed, or back to waiting for a retry. A request that needs no
+    action is created as `ignored`, and a request to a hook that is no longer valid as `failed`.
     """
 
     class State(models.TextChoices):

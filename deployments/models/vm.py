@@ -60,5 +60,5 @@ class VmImage(Recorded):
 
     @property
     def full_name(self) -> str:
-        """The name that means this image for everybody."""
+        """The unambiguous name of the image, including its owner."""
         return format_qualified_name(self.owner, self.name)

@@ -78,7 +78,7 @@ def _require_budget(work: PlannedWork) -> None:
         team=row.team,
         deployment=row if isinstance(row, Deployment) else None,
     )
-    gate.require_admission(admission, timezone.now(), counted=True)
+    gate.require_admission(admission, timezone.now(), holds_quota=True)
 
 
 @for_pending_work

@@ -1,8 +1,12 @@
-"""Budget, quota, consent, price limit and allowances, for all work that begins, grows or changes its site.
+"""Admission control: budget, quota, consent, price limit and allowances.
 
-The gate has two moments. `ask` has the questions that a person can answer. It plans, which may wait for other sites, so
-it comes before the transaction. `require_admission` decides in the transaction that stores the wish, and again in
-that of a commit.
+Every workload that starts, grows or moves to another site passes these checks, in two phases:
+
+1. `require_owner_approval` checks what a user can resolve by agreeing: a new site, or a high price.
+2. `require_admission` makes the binding decision.
+
+The first phase plans a placement, which may wait for other sites, so it must run outside any transaction. The
+second runs in the transaction that stores the desired state, and again in the one that commits the winning bids.
 """
 
 from __future__ import annotations
@@ -63,7 +67,7 @@ from node.peers.services.host import is_p2p_host_up
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdmissionRequest:
-    """An ensemble that is to run for its owner."""
+    """An ensemble to be admitted, with its owner and placement options."""
 
     owner: Identity
     node: Node  # its orchestrator
@@ -71,12 +75,12 @@ class AdmissionRequest:
     name: str = ""
     machines: Machines = Machines.ANY
     team: Team | None = None
-    replaces: bool = False  # the room of the owner's deployments with this name counts as its own
+    replaces: bool = False  # it may reuse the capacity of the owner's deployments with the same name
     deployment: Deployment | None = None  # None until it is stored
 
     @classmethod
     def from_deployment(cls, deployment: Deployment, ensemble: Ensemble | None = None) -> AdmissionRequest:
-        """Return the work of a deployment, with its wanted version or with this ensemble."""
+        """Build the request for an existing deployment. `ensemble` defaults to that of its desired version."""
         return cls(
             owner=deployment.owner,
             node=deployment.orchestrator,
@@ -92,11 +96,11 @@ class AdmissionRequest:
 
     @property
     def team_id(self) -> int | None:
-        """The key of its team."""
+        """The primary key of the team, if there is one."""
         return self.team.pk if self.team else None
 
     def plan_placement(self, *, own_site: bool = False, queue: bool = False) -> PlacementPlan:
-        """Return where it would run now. This asks for bids that bind nobody."""
+        """Return where the ensemble would be placed now, based on non-binding bids."""
         return plan_placement(
             owner=self.owner,
             node=self.node,
@@ -111,11 +115,11 @@ class AdmissionRequest:
         )
 
     def load_allowed_sites(self) -> AllowedSites:
-        """Return where it may be placed now."""
+        """Return the sites on which the ensemble may be placed now."""
         return resolve_allowed_sites(self.owner, self.machines, self.team_id, self.ensemble)
 
     def is_local_only(self) -> bool:
-        """Say whether it has nothing on another site, and can get nothing there."""
+        """Return whether the workload has no allocation on another site, and cannot be placed on one."""
         if self.deployment and self.deployment.allocations.exclude(node__site="").exists():
             return False
         return is_confined_to_site(self.owner, self.machines, self.team_id, self.ensemble)
@@ -123,166 +127,193 @@ class AdmissionRequest:
 
 @dataclass(frozen=True, slots=True)
 class PriceQuote:
-    """The price for an hour, or None while something has no place. `why` says why the asker has to agree to it."""
+    """An hourly price, which is None if part of the ensemble cannot be placed.
+
+    `approval_reason` explains why the requester must approve the price; it is empty if no approval is needed.
+    """
 
     price: HourlyTotal | None
-    why: str
+    approval_reason: str
 
 
 def require_owner_approval(
-    work: AdmissionRequest, *, agreed: bool, queue: bool = False, times: int = 1
+    request: AdmissionRequest, *, agreed: bool, queue: bool = False, concurrency: int = 1
 ) -> None:
-    """Raise Refusal if the owner of new work has yet to accept a site or a price. So many `times` run at once."""
-    require_site_consent(work, queue=queue)
-    require_price_approval(work, work.owner, agreed=agreed, times=times)
+    """Raise Refusal if the owner must first accept a site, or the price of `concurrency` simultaneous runs."""
+    require_site_consent(request, queue=queue)
+    require_price_approval(request, request.owner, agreed=agreed, concurrency=concurrency)
 
 
-def require_site_consent(work: AdmissionRequest, *, queue: bool) -> None:
-    """Raise Refusal if only sites that the owner has not accepted have a place.
+def require_site_consent(request: AdmissionRequest, *, queue: bool) -> None:
+    """Raise Refusal if the ensemble can be placed only by using sites that the owner has not accepted.
 
-    The engine would not use such a site either, but the deployment would fail before anybody was asked.
+    The engine never uses such sites. Without this check the deployment would fail without asking the owner for
+    consent.
     """
-    if (
-        work.machines is not Machines.ACCEPTED
-        or not Peer.objects.exclude(did__in=list_accepted_sites(work.owner)).exists()
-    ):
+    if request.machines is not Machines.ACCEPTED:
         return
-    if work.plan_placement(own_site=True, queue=queue).placeable:
+    unaccepted_sites = Peer.objects.exclude(did__in=list_accepted_sites(request.owner))
+    if not unaccepted_sites.exists():
         return
-    if (placement := work.plan_placement(queue=queue)).placeable and placement.consent:
-        raise build_consent_refusal(str(work.owner), placement.consent)
+    # Try the local nodes first, because that plan does not wait for other sites.
+    if request.plan_placement(own_site=True, queue=queue).placeable:
+        return
+    placement = request.plan_placement(queue=queue)
+    if placement.placeable and placement.consent:
+        raise build_consent_refusal(str(request.owner), placement.consent)
 
 
-def require_move_consent(work: AdmissionRequest, origins: Mapping[str, Node], target: Node | None) -> None:
-    """Raise Refusal if a move from these machines would end on a site that the work may not use yet."""
-    allowed = work.load_allowed_sites()
-    if allowed.allows(target.site) if target else allowed.accepted is None:
-        return
-    origin_peers = () if target else (node.peer_id for node in origins.values())
-    moved_ensemble = replace(work.ensemble, exclude_peers=(*work.ensemble.exclude_peers, *origin_peers))
-    offers = (
-        [] if allowed.own_only else _preview_move_offers(work.owner, moved_ensemble, list(origins), allowed)
-    )
+def require_move_consent(request: AdmissionRequest, origins: Mapping[str, Node], target: Node | None) -> None:
+    """Raise Refusal if a move away from `origins` would need a site that the workload may not use yet."""
+    allowed = request.load_allowed_sites()
+    excluded_peers = list(request.ensemble.exclude_peers)
+    if target:
+        if allowed.allows(target.site):
+            return
+    else:
+        if allowed.accepted is None:  # no site needs to be accepted first
+            return
+        excluded_peers.extend(node.peer_id for node in origins.values())
+
+    offers: list[RemoteOffer] = []
+    if not allowed.own_only:
+        moved_ensemble = replace(request.ensemble, exclude_peers=tuple(excluded_peers))
+        offers = _preview_move_offers(request.owner, moved_ensemble, list(origins), allowed)
     if target and not offers:
         offers = [RemoteOffer(name, target.site, target.name, None) for name in origins]
     require_allowed_sites(allowed, offers, hint="choose a machine of this site")
 
 
 def _preview_move_offers(
-    owner: Identity, ensemble: Ensemble, names: Sequence[str], allowed: AllowedSites
+    owner: Identity, ensemble: Ensemble, node_names: Sequence[str], allowed: AllowedSites
 ) -> list[RemoteOffer]:
-    """Return the bids that these ensemble nodes would take if they moved; none if the allowed sites suffice."""
-    priced, _ = collect_preview_bids(
-        RequestedEnsemble.from_ensemble(ensemble, names), None, owner=owner, ahead=NOBODY_AHEAD
+    """Return the offers that would win if these ensemble nodes moved; empty if the allowed sites suffice."""
+    bids, _ = collect_preview_bids(
+        RequestedEnsemble.from_ensemble(ensemble, node_names), None, owner=owner, ahead=NOBODY_AHEAD
     )
-    if choose_winning_bids(ensemble, names, partition_allowed_bids(allowed, priced)[0], {})[1] is None:
+    allowed_bids, _ = partition_allowed_bids(allowed, bids)
+    _, conflicts = choose_winning_bids(ensemble, node_names, allowed_bids, {})
+    if conflicts is None:
         return []
-    return [
-        to_remote_offer(winner) for winner in choose_winning_bids(ensemble, names, priced, {})[0].values()
-    ]
+    winners, _ = choose_winning_bids(ensemble, node_names, bids, {})
+    return [to_remote_offer(winner) for winner in winners.values()]
 
 
 def require_price_approval(
-    work: AdmissionRequest,
+    request: AdmissionRequest,
     requester: Identity,
     *,
     agreed: bool,
-    times: int = 1,
+    concurrency: int = 1,
     compute_quote: Callable[[], PriceQuote] | None = None,
 ) -> None:
-    """Raise Refusal if the price is above a limit. Who asks can agree to more than their own, but not the owner's.
+    """Raise Refusal if the hourly price exceeds the requester's or the owner's limit.
 
-    Without a limit nothing is planned, so the programs of such people need not know the member `Agreed`.
-    `compute_quote` takes the place of the plan for a caller that knows better.
+    `agreed` overrides the requester's own limit, but never that of another owner. If no limit applies, no placement
+    is planned and clients need not send the `Agreed` field. A caller that can price the change more exactly passes
+    `compute_quote`, which replaces the plan.
     """
     requester_limit = None if agreed else find_price_limit(requester)
-    owner_limit = None if requester.pk == work.owner.pk else find_price_limit(work.owner)
+    owner_limit = None if requester.pk == request.owner.pk else find_price_limit(request.owner)
     if requester_limit is None and owner_limit is None:
         return
-    current_price = sum_hourly_price(work.deployment) if work.deployment else HourlyTotal()
-    quote = compute_quote() if compute_quote else _quote_price(work, requester_limit, times, current_price)
-    # Work without a place may get one a moment later, at any price.
-    if owner_limit is not None and (
-        quote.price is None
-        or (quote.price.is_above_limit(owner_limit) and quote.price.exceeds(current_price))
-    ):
-        cost = NOT_PLACED if quote.price is None else f"it would cost {quote.price.words}"
-        text = f"{cost}, and {work.owner} wants to be asked first"
-        raise Refusal("above_owners_limit", text, status=403, hint=f"ask {work.owner} to do it")
-    if requester_limit is not None and quote.why:
-        raise Refusal(ABOVE_LIMIT, quote.why, status=409, hint=AGREE)
+    current_price = sum_hourly_price(request.deployment) if request.deployment else HourlyTotal()
+    if compute_quote is not None:
+        quote = compute_quote()
+    else:
+        quote = _quote_price(request, requester_limit, concurrency, current_price)
+
+    if owner_limit is not None:
+        if quote.price is None:
+            # A workload that cannot be placed now may be placed a moment later, at any price.
+            raise _build_owner_limit_refusal(request.owner, NOT_PLACED)
+        if quote.price.is_above_limit(owner_limit) and quote.price.exceeds(current_price):
+            raise _build_owner_limit_refusal(request.owner, f"it would cost {quote.price.words}")
+    if requester_limit is not None and quote.approval_reason:
+        raise Refusal(ABOVE_LIMIT, quote.approval_reason, status=409, hint=AGREE)
+
+
+def _build_owner_limit_refusal(owner: Identity, cost_description: str) -> Refusal:
+    detail = f"{cost_description}, and {owner} wants to be asked first"
+    return Refusal("above_owners_limit", detail, status=403, hint=f"ask {owner} to do it")
 
 
 def _quote_price(
-    work: AdmissionRequest, limit: Money | None, times: int, current_price: HourlyTotal
+    request: AdmissionRequest, limit: Money | None, concurrency: int, current_price: HourlyTotal
 ) -> PriceQuote:
-    placement = work.plan_placement()
-    reason = check_plan_price(limit, placement, times).why
+    placement = request.plan_placement()
+    reason = check_plan_price(limit, placement, concurrency).why
     # Ended allocations return to their machines, even if others are cheaper.
-    if not (reason or work.replaces) and limit is not None and current_price.is_above_limit(limit):
+    if not (reason or request.replaces) and limit is not None and current_price.is_above_limit(limit):
         reason = f"it cost {current_price.words} the last time; your limit is {limit.words} an hour"
     return PriceQuote(placement.price if placement.placeable else None, reason)
 
 
-def require_allowances(work: AdmissionRequest) -> None:
-    """Raise Refusal if the work has options that no machine would allow to its owner."""
-    if list_needed_allowances(serialize_ensemble(work.ensemble)) and not may_run_elsewhere(
-        work.owner, work.ensemble
-    ):
-        require_allowed_options(work.ensemble, work.node, work.owner)
+def require_allowances(request: AdmissionRequest) -> None:
+    """Raise Refusal if the ensemble uses options that no node would allow for its owner."""
+    needed_allowances = list_needed_allowances(serialize_ensemble(request.ensemble))
+    if needed_allowances and not may_run_elsewhere(request.owner, request.ensemble):
+        require_allowed_options(request.ensemble, request.node, request.owner)
 
 
 def may_run_elsewhere(owner: Identity, ensemble: Ensemble) -> bool:
     """Return whether other nodes or sites may run a part of the ensemble; each checks its allowances when it bids."""
-    reachable, silent = select_sites_for_bids(
-        build_ensemble_bid_request(owner, ensemble, derive_deployment_name(ensemble))
-    )
-    return bool(reachable or (silent and is_p2p_host_up())) or Node.objects.count() > 1
+    bid_request = build_ensemble_bid_request(owner, ensemble, derive_deployment_name(ensemble))
+    reachable_sites, silent_sites = select_sites_for_bids(bid_request)
+    if reachable_sites or (silent_sites and is_p2p_host_up()):
+        return True
+    return Node.objects.count() > 1
 
 
 def require_admission(
-    work: AdmissionRequest,
+    request: AdmissionRequest,
     now: datetime,
     *,
     predecessors: Collection[str] = (),
     offers: Sequence[RemoteOffer] = (),
-    charged: bool = True,
-    counted: bool = False,
-    instead: str = "",
+    adds_cost: bool = True,
+    holds_quota: bool = False,
+    consent_hint: str = "",
 ) -> None:
-    """Raise Refusal unless the owner's rights, consent, budget and quota allow the work. Call this in its transaction.
+    """Raise Refusal unless the owner's rights, consent, budget and quota allow the request.
 
-    `offers` are those of other sites that it takes, and `instead` says what else would work. Work that is not
-    `charged` costs no more than it does already, and so goes on when the budget is used up. Work that is
-    `counted` has its part of the quota already, and so goes on when that has shrunk.
+    Call this in the transaction that stores the change. The quota check locks the owner's row until the commit, so
+    that concurrent requests cannot both use the same remaining quota.
+
+    `offers`: the offers of other sites that the workload would accept.
+    `adds_cost`: if false, skip the budget check, so that a workload that costs no more than before can continue.
+    `holds_quota`: if true, skip the quota check, so that an admitted workload continues under a lowered quota.
+    `consent_hint`: the alternative to suggest if one of the sites is not allowed.
     """
-    require_mountable_datasets(work.owner, work.ensemble)
+    require_mountable_datasets(request.owner, request.ensemble)
     if offers:
-        require_allowed_sites(work.load_allowed_sites(), offers, hint=instead)
-    if charged:
-        require_budget(work.owner, work.team_id, now, is_free=lambda: not offers and work.is_local_only())
-    if counted:
+        require_allowed_sites(request.load_allowed_sites(), offers, hint=consent_hint)
+    if adds_cost:
+        require_budget(
+            request.owner, request.team_id, now, is_free=lambda: not offers and request.is_local_only()
+        )
+    if holds_quota:
         return
     require_quota(
-        work.owner,
-        compute_demand(apply_replica_counts(work.ensemble)),
-        without=work.deployment.pk if work.deployment else "",
-        succeeds=work.name,
+        request.owner,
+        compute_demand(apply_replica_counts(request.ensemble)),
+        without=request.deployment.pk if request.deployment else "",
+        succeeds=request.name,
         predecessors=predecessors,
-        running_time_s=work.ensemble.max_runtime_s or None,
+        running_time_s=request.ensemble.max_runtime_s or None,
     )
 
 
 def require_readmission(
     deployment: Deployment, ended: Iterable[Allocation], now: datetime, predecessors: Collection[str]
 ) -> None:
-    """Raise Refusal unless ended instances may run again on their machines, to which they return without bids."""
+    """Raise Refusal unless ended instances may restart on their previous nodes, which involves no new bidding."""
     offers = list_won_remote_offers(deployment, ended)
     require_admission(
         AdmissionRequest.from_deployment(deployment),
         now,
         predecessors=predecessors,
         offers=offers,
-        charged=bool(offers) or deployment.status in TERMINAL,
-        instead="deploy it again, so that it finds a machine of this site",
+        adds_cost=bool(offers) or deployment.status in TERMINAL,
+        consent_hint="deploy it again, so that it finds a machine of this site",
     )

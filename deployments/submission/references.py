@@ -1,4 +1,4 @@
-"""Finds out whose secrets, datasets and disk images an ensemble names, so that later runs get the same ones."""
+"""Resolves who owns the secrets, datasets and disk images in an ensemble, so that later runs use the same ones."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ from deployments.storage.secret.selectors import load_usable_secrets
 def resolve_name_owners(
     person: Identity, ensemble: Ensemble, stored: NameOwners = NO_OWNERS, *, reapplied: bool = False
 ) -> NameOwners:
-    """Return the `stored` owners, and those of the other names in the person's ensemble.
+    """Return the owner of each name that the ensemble references. Owners in `stored` take precedence.
 
-    A name that is unknown or ambiguous is left out; the checks of a submission refuse it. If the person has `reapplied`
-    the file, a name may pass to them, and a secret's name to their team. It never passes to another person.
+    Unknown and ambiguous names are omitted; submission refuses them later. With `reapplied`, a stored name may
+    switch to the person's own resource, or to a secret of their team, but never to another person's.
     """
     secrets = _resolve_secret_owners(person, ensemble)
     mounts = iter_dataset_mounts(ensemble.allocations.values())
-    datasets = _resolve_owners(
-        {mount.dataset.partition("@")[0] for mount in mounts if not mount.digest},
-        partial(get_mountable_dataset, person),
-    )
+    unpinned_names = {mount.dataset.partition("@")[0] for mount in mounts if not mount.digest}
+    datasets = _resolve_owners(unpinned_names, partial(get_mountable_dataset, person))
     disk_images = _resolve_owners(list_disk_image_names(ensemble), partial(find_disk_image, person))
     owners = NameOwners(secrets, datasets, disk_images) | stored
     if reapplied:
-        owners |= NameOwners(secrets, _select_own(person, datasets), _select_own(person, disk_images))
+        owners |= NameOwners(
+            secrets, _filter_owned_by(person, datasets), _filter_owned_by(person, disk_images)
+        )
     return owners
 
 
@@ -44,10 +44,12 @@ def _resolve_secret_owners(person: Identity, ensemble: Ensemble) -> dict[str, st
     names: set[str] = set()
     for spec in ensemble.allocations.values():
         # No container sees a registry login, and any login pulls the same image.
-        names |= list_allocation_secrets(replace(spec, workload=replace(spec.workload, registry_login=None)))
+        workload = replace(spec.workload, registry_login=None)
+        names |= list_allocation_secrets(replace(spec, workload=workload))
     usable = load_usable_secrets(person).found if names else {}
     existing = {name: usable[name].owner_key for name in names & usable.keys()}
-    return existing | dict.fromkeys(filter(is_generated_secret, names), make_owner_key(person))
+    generated = {name: make_owner_key(person) for name in names if is_generated_secret(name)}
+    return existing | generated
 
 
 def _resolve_owners(names: Iterable[str], find: Callable[[str], Dataset | VmImage | None]) -> dict[str, str]:
@@ -62,5 +64,5 @@ def _resolve_owners(names: Iterable[str], find: Callable[[str], Dataset | VmImag
     return owners
 
 
-def _select_own(person: Identity, owners: Mapping[str, str]) -> dict[str, str]:
+def _filter_owned_by(person: Identity, owners: Mapping[str, str]) -> dict[str, str]:
     return {name: owner for name, owner in owners.items() if owner == make_owner_key(person)}

@@ -1,4 +1,4 @@
-"""The submission of an ensemble as a deployment. Everything that can be checked is checked first."""
+"""Validates a submitted ensemble and stores it as a deployment."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ from node.wake import enqueue_on_commit
 
 
 def require_deployable(owner: Identity, node: Node, ensemble: Ensemble, name_owners: NameOwners) -> None:
-    """Raise Refusal if the ensemble has options that nobody would allow, or lacks files, secrets or contracts."""
+    """Raise Refusal if the ensemble has a schedule or disallowed options, or lacks files, secrets or contracts."""
     if ensemble.timing.schedule:
         raise Refusal(
             "ensemble_has_schedule",
@@ -83,7 +83,7 @@ def require_deployable(owner: Identity, node: Node, ensemble: Ensemble, name_own
 
 
 def resolve_deadline_s(requested: float | None) -> float:
-    """Return the time in which a deployment has to run, by default that of the settings; refuse impossible ones."""
+    """Return the seconds that a deployment has to reach Running. Raise Refusal if `requested` is out of range."""
     seconds = NUMBERS.deployment_deadline_s if requested is None else requested
     if not NUMBERS.deployment_min_time_s <= seconds <= NUMBERS.deployment_deadline_max_s or seconds <= 0:
         raise Refusal(
@@ -114,11 +114,12 @@ def submit_deployment(
     series: str = "",
     after: Sequence[After] = (),
 ) -> Deployment:
-    """Store a deployment and wake its orchestrator; raise Refusal, with every reason, if it can never run.
+    """Store a deployment and enqueue its first engine pass. Raise Refusal, with all reasons, if it can never run.
 
-    `replace_same`: the owner's deployments of the same name are its predecessors. The engine stops them once the new
-    one is prepared. `pull`: it runs the images that the tags name in their registries now. `series`: see the field.
-    `after`: it waits for the end of these first, and then in the queue.
+    `replace_same`: replace the owner's deployments of the same name. They stop once the new one is prepared.
+    `pull`: use the images that the tags currently point to in their registries.
+    `series`: the array or schedule that this run belongs to; see `Deployment.series`.
+    `after`: wait for these deployments or arrays to end, and then join the queue.
     """
     require_free_disk()
     submitted = ensemble if isinstance(ensemble, SubmittedFile) else parse_submitted_file(ensemble)
@@ -126,17 +127,20 @@ def submit_deployment(
     name_owners = resolve_name_owners(owner, config, submitted.name_owners)
     config, default_notices = apply_site_defaults(owner, config, name_owners)
     require_deployable(owner, node, config, name_owners)
-    config = resolve_image_tags(owner, config) if pull else config
-    seconds = resolve_deadline_s(deadline_s)
+    if pull:
+        # This contacts registries, so it must stay outside the transaction.
+        config = resolve_image_tags(owner, config)
+
+    deadline_s = resolve_deadline_s(deadline_s)
     queue = queue or bool(after)
-    wait_s = resolve_queue_timeout_s(queue_s) if queue else None
+    queue_until = None
     if queue:
+        queue_until = now + timedelta(seconds=resolve_queue_timeout_s(queue_s))
         require_queue_capacity(node, owner)
-    deployment_name = (
-        derive_deployment_name(config, name)
-        if series
-        else validate_deployment_name(derive_deployment_name(config, name))
-    )
+
+    deployment_name = derive_deployment_name(config, name)
+    if not series:
+        deployment_name = validate_deployment_name(deployment_name)
     waits = build_waits(owner, deployment_name, config, after)
     if not series:  # a schedule or an array was checked when it was stored
         replaced = Deployment.objects.filter(owner=owner, name=deployment_name) if replace_same else ()
@@ -146,24 +150,33 @@ def submit_deployment(
         require_unclaimed_addresses(owner, deployment_name, config)
     volumes = describe_volumes(owner, config, deployment_name)
     demand = compute_demand(apply_replica_counts(config))
+
     with transaction.atomic():
-        predecessor_rows = lock_predecessors(owner, deployment_name) if replace_same else []
-        predecessors = [old.pk for old in predecessor_rows]
-        work = gate.AdmissionRequest(
+        # Lock the predecessors before admission: the quota check counts their resources as available to the new
+        # deployment, so a concurrent submission must not replace them in the meantime.
+        predecessors = lock_predecessors(owner, deployment_name) if replace_same else []
+        predecessor_ids = [predecessor.pk for predecessor in predecessors]
+        admission = gate.AdmissionRequest(
             owner=owner, node=node, ensemble=config, name=deployment_name, machines=machines, team=team
         )
         if waits:
+            # Admission runs when the wait is over. For now, refuse only what could never fit the quota.
             require_within_limits(owner, demand, config.max_runtime_s)
         else:
-            gate.require_admission(work, now, predecessors=predecessors)
+            gate.require_admission(admission, now, predecessors=predecessor_ids)
         if not any(spec.peer for spec in config.nodes.values()):
-            dids = {contract.did for contract in config.contracts.values()}
-            require_contract_capacity(dids, demand.parts, Predecessors(frozenset(predecessors)), empty=queue)
-        key = hashlib.sha256(f"{node.peer_id}{uuid.uuid1()}".encode()).hexdigest()
+            contract_dids = {contract.did for contract in config.contracts.values()}
+            require_contract_capacity(
+                contract_dids, demand.parts, Predecessors(frozenset(predecessor_ids)), empty=queue
+            )
+
+        deployment_id = hashlib.sha256(f"{node.peer_id}{uuid.uuid1()}".encode()).hexdigest()
         deployment = Deployment.objects.create(
-            id=key,
-            version=create_version(key, 1, config, source=submitted.text, author=owner.did, note=note),
-            predecessors=predecessors,
+            id=deployment_id,
+            version=create_version(
+                deployment_id, 1, config, source=submitted.text, author=owner.did, note=note
+            ),
+            predecessors=predecessor_ids,
             owner=owner,
             team=team,
             machines=machines,
@@ -178,8 +191,8 @@ def submit_deployment(
             awaits=True if waits else None,
             reason=describe_unmet_waits(waits),
             queue_wanted=queue,
-            queue_until=None if wait_s is None else now + timedelta(seconds=wait_s),
-            deadline_at=now + timedelta(seconds=seconds),
+            queue_until=queue_until,
+            deadline_at=now + timedelta(seconds=deadline_s),
             created_at=now,
             updated_at=now,
         )
@@ -192,12 +205,13 @@ def submit_deployment(
         record_version_notices(deployment, config, default_notices, submitted.parsed)
         for volume in volumes:
             record_timeline_event(deployment, EventKind.NOTICE, volume.sentence, volume=volume.document())
-        record_succession(deployment, predecessor_rows)
-        if not predecessor_rows:
+        record_succession(deployment, predecessors)
+        if not predecessors:  # otherwise the engine transfers them once the predecessors have ended
             transfer_publications(deployment, config, replaces=replace_same, now=now)
         if config.timing.hours:
             schedule_running_hours(deployment, config)
         broadcast_deployment_change(deployment)
+        # A worker cannot see the new rows before the commit.
         enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
     return deployment
 
@@ -211,17 +225,15 @@ def list_submission_warnings(
     if len(ensemble.nodes) > 1 and gate.may_run_elsewhere(owner, ensemble) and not _can_all_share_network():
         warnings.append(MAY_BE_APART)
     if any(map(is_affected_by_restrictions, ensemble.allocations.values())):
-        warnings += list_restriction_warnings(
-            [node for node in list_local_nodes() if not resolve_container_rights(node, owner).are_default],
-            owner,
-        )
-        if (
-            not own_only
-            and select_sites_for_bids(
-                build_ensemble_bid_request(owner, ensemble, derive_deployment_name(ensemble))
-            )[0]
-        ):
-            warnings.append(MAY_BE_TIGHT)
+        restricted_nodes = [
+            node for node in list_local_nodes() if not resolve_container_rights(node, owner).are_default
+        ]
+        warnings += list_restriction_warnings(restricted_nodes, owner)
+        if not own_only:
+            bid_request = build_ensemble_bid_request(owner, ensemble, derive_deployment_name(ensemble))
+            reachable_sites, _ = select_sites_for_bids(bid_request)
+            if reachable_sites:
+                warnings.append(MAY_BE_TIGHT)
     return tuple(warnings)
 
 
@@ -234,7 +246,7 @@ def _can_all_share_network() -> bool:
 
 
 def resolve_queue_timeout_s(requested: float | None) -> float:
-    """Return the time that a deployment may wait in the queue, by default a day; refuse impossible ones."""
+    """Return the seconds that a deployment may stay queued. Raise Refusal if `requested` is out of range."""
     seconds = NUMBERS.queue_wait_s if requested is None else requested
     if not 0 < seconds <= NUMBERS.queue_wait_max_s:
         raise Refusal(
@@ -246,18 +258,22 @@ def resolve_queue_timeout_s(requested: float | None) -> float:
 
 
 def record_version_notices(
-    deployment: Deployment, ensemble: Ensemble, added: Iterable[str], parsed: EnsembleParseResult | None
+    deployment: Deployment,
+    ensemble: Ensemble,
+    default_notices: Iterable[str],
+    parsed: EnsembleParseResult | None,
 ) -> None:
-    """Say on the timeline what the site has added to a version, and what will not work as one may expect."""
+    """Record timeline notices for a version: applied defaults, warnings, and fields that have no effect."""
     warnings = (
         *list_standby_data_warnings(ensemble),
         *list_shared_writer_warnings(ensemble),
         *list_recovery_warnings(deployment, ensemble),
     )
-    for text in (*added, *(warning.message for warning in warnings)):
+    for text in (*default_notices, *(warning.message for warning in warnings)):
         record_timeline_event(deployment, EventKind.NOTICE, text)
-    for text in describe_ineffective_fields(parsed) if parsed else ():
-        record_timeline_event(deployment, EventKind.NOTICE, text, in_vain=True)
+    if parsed:
+        for text in describe_ineffective_fields(parsed):
+            record_timeline_event(deployment, EventKind.NOTICE, text, in_vain=True)
 
 
 def describe_ineffective_fields(parsed: EnsembleParseResult) -> list[str]:

@@ -1,4 +1,4 @@
-"""An ensemble as somebody has given it, and what the site adds to it."""
+"""Parses a submitted ensemble and applies the site's defaults to it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from node.selectors import host_node
 
 @dataclass(frozen=True, slots=True)
 class SubmittedFile:
-    """A submitted ensemble: the result of parsing it, and its text. Stored work adds the owners of its names."""
+    """The text and parse result of a submitted ensemble. `name_owners` is set when a stored one is resubmitted."""
 
     parsed: EnsembleParseResult
     text: str
@@ -39,10 +39,11 @@ def parse_submitted_file(ensemble: str | Mapping[str, Any], *, strict: bool = Fa
         submitted = SubmittedFile(parse_ensemble(ensemble), ensemble)
     else:
         text = json.dumps(ensemble, ensure_ascii=False, indent=2)
-        # An object with only V1 comes from a parser. Any other was written by a person: report lines and placeholders.
-        submitted = SubmittedFile(
-            parse_ensemble_document(ensemble) if set(ensemble) == {"V1"} else parse_ensemble(text), text
-        )
+        # An object whose only key is V1 is parser output. Any other is handwritten, and is parsed as text so that
+        # line numbers and placeholders are reported.
+        is_canonical = set(ensemble) == {"V1"}
+        parsed = parse_ensemble_document(ensemble) if is_canonical else parse_ensemble(text)
+        submitted = SubmittedFile(parsed, text)
     submitted.parsed.require_ensemble()
     if strict:
         submitted.parsed.require_no_warnings()
@@ -52,16 +53,20 @@ def parse_submitted_file(ensemble: str | Mapping[str, Any], *, strict: bool = Fa
 def apply_site_defaults(
     owner: Identity, ensemble: Ensemble, name_owners: NameOwners = NO_OWNERS
 ) -> tuple[Ensemble, list[str]]:
-    """Return the ensemble as a version stores it, with what the site adds for its owner, and notices about that."""
-    config = resolve_disk_images(owner, add_registry_logins(owner, ensemble), name_owners)
-    config = pin_dataset_versions(owner, config, name_owners)
-    config, runtime_notices = apply_runtime_quota(owner, adopt_existing_volumes(owner, config))
-    preferences = (
-        host_node().preferences if any(spec.resources.gpus for spec in config.allocations.values()) else {}
-    )
-    default_s, max_s = (3_600 * preferences.get(name, 0.0) for name in (GPU_SLEEP, GPU_SLEEP_MAX))
-    config, sleep_notices = apply_sleep_defaults(config, default_s=default_s, max_s=max_s)
-    return config, runtime_notices + sleep_notices
+    """Return the ensemble with references resolved and defaults applied, and notices that describe the defaults."""
+    ensemble = add_registry_logins(owner, ensemble)
+    ensemble = resolve_disk_images(owner, ensemble, name_owners)
+    ensemble = pin_dataset_versions(owner, ensemble, name_owners)
+    ensemble = adopt_existing_volumes(owner, ensemble)
+    ensemble, runtime_notices = apply_runtime_quota(owner, ensemble)
+
+    uses_gpus = any(spec.resources.gpus for spec in ensemble.allocations.values())
+    preferences = host_node().preferences if uses_gpus else {}
+    # The preferences are in hours.
+    default_s = 3_600 * preferences.get(GPU_SLEEP, 0.0)
+    max_s = 3_600 * preferences.get(GPU_SLEEP_MAX, 0.0)
+    ensemble, sleep_notices = apply_sleep_defaults(ensemble, default_s=default_s, max_s=max_s)
+    return ensemble, runtime_notices + sleep_notices
 
 
 def apply_max_runtime(ensemble: Ensemble, max_runtime_s: float | None) -> Ensemble:

@@ -30,7 +30,7 @@ class Holds(BasePermission):
         identity = get_caller_identity(request)
         if path is None:
             scope = get_api_scope(identity)
-            if scope is not None and not scope.whole:
+            if scope is not None and not scope.is_unrestricted:
                 raise Refusal(
                     "not_authorized",
                     "the API token in use covers only some capabilities, and this request needs all",

@@ -1,4 +1,4 @@
-"""Rows of backups: the site's repository, its snapshots, and the runs that make and prove them."""
+"""The site's backup repository, its snapshots, and the runs that create and verify them."""
 
 from __future__ import annotations
 
@@ -40,9 +40,9 @@ class BackupRepository(Recorded):
 
 
 class BackupRun(Recorded):
-    """A backup of the site with all its volumes, or a proof.
+    """A backup of the site with all its volumes, or a verification run.
 
-    wanted -> running -> done | failed. A run whose worker has ended stays `running`, and the next one continues it.
+    wanted -> running -> done | failed. If its worker exits, a run stays `running` and the next worker resumes it.
     """
 
     class Kind(models.TextChoices):
@@ -120,5 +120,5 @@ class Snapshot(models.Model):
 
     @property
     def disk_bytes(self) -> int:
-        """The room that the restored volume needs; 0 if that is unknown."""
+        """The disk space that the restored volume needs; 0 if unknown."""
         return min((size for size in (self.size_bytes, self.used_bytes) if size is not None), default=0)

@@ -67,7 +67,7 @@ def list_remaining_access_routes(
         return []
     name, site = _get_display_name(who), Peer.objects.filter(did=who).exists()
     access_routes = list_access_routes(
-        context, who, removed_paths, list_held_tokens(who), list_known_delegations(who), now_ns, kept=kept
+        context, who, removed_paths, list_held_tokens(who), list_known_delegations(who), now_ns, excluded=kept
     )
     # Only their issuers can revoke the tokens of others. All that a site holds are closed by one command.
     foreign = [

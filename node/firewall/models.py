@@ -11,7 +11,7 @@ from node.firewall.rules.policy import EgressRule
 
 
 class FirewallRule(Recorded):
-    """The reach that a node gives to the site's own people, to all guests, or to one other site."""
+    """The network access that a node allows to local users, to all guests, or to one other site."""
 
     node = models.ForeignKey("node.Node", on_delete=models.CASCADE, related_name="firewall_rules")
     whom = models.CharField(max_length=160, help_text="own, guests, or the DID of a site.")

@@ -12,7 +12,7 @@ from node.notice.rules.kinds import NOTICE_KIND_INFO, Kind, NoticeKindInfo, Way,
 
 
 class Notice(models.Model):
-    """Something that one person is told. A worker gives it to their channels, and it is `routed` from then on."""
+    """A notification for one person. It is `routed` once a worker has passed it to their channels."""
 
     uid = models.UUIDField(default=uuid.uuid4, editable=False, help_text="Receivers see this id.")
     to = models.ForeignKey("capabilities.Identity", on_delete=models.CASCADE, related_name="+")
@@ -46,7 +46,7 @@ class Notice(models.Model):
 
 
 class Channel(Recorded):
-    """A way to one person. The bell and mail work without a row, until a choice or a delivery needs one."""
+    """A person's notification channel. In-app and mail channels get a row only when a setting or delivery needs it."""
 
     not_recorded = ("sealed", "renewed_at")
 
@@ -73,14 +73,14 @@ class Channel(Recorded):
         return self.name
 
     def accepts_kind(self, kind: Kind) -> bool:
-        """Say whether the person has chosen this kind for the channel."""
+        """Return whether the person has chosen this kind for the channel."""
         return is_kind_enabled(Way(self.way), self.choices, kind)
 
 
 class Delivery(models.Model):
-    """A notice on its way through one channel; without a notice, a test.
+    """The delivery of a notice through one channel; without a notice, a test message.
 
-    waiting -> delivered | failed. The person can make an ended one wait again.
+    waiting -> delivered | failed. The person can queue a finished delivery again.
     """
 
     class State(models.TextChoices):

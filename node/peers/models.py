@@ -87,9 +87,9 @@ class Peer(Recorded):
         return get_transport_name(self.used_address or next(iter(self.addresses), ""))
 
     def has_min_release(self, release: str) -> bool:
-        """Say whether the site runs `release` or a later one; before its first hello it counts as older.
+        """Return whether the site runs `release` or a later one; false before its first hello.
 
-        A site refuses requests with members that its release does not know, so new ones go only to sites that do.
+        A site refuses requests with unknown fields, so check this before sending a field that `release` introduced.
         """
         return is_version_at_least(self.version, release)
 

@@ -1,7 +1,7 @@
-"""The check whether a DID may invoke a behavior, here or on another node, and what is missing if not.
+"""Checks whether a DID may invoke a behavior on this node or another one, and explains what is missing.
 
-This node can decide about its own behaviors. About another node it is certain only if that node itself issued a link of
-the tokens that the DID sends, because only that node knows whom else it trusts.
+The result for this node is definite. For another node it is definite only if that node issued a link in one of the
+DID's token chains, because only that node knows whom else it trusts.
 """
 
 from __future__ import annotations
@@ -22,10 +22,11 @@ from capabilities.token.rules.token_format import Token
 
 @dataclass(frozen=True, slots=True)
 class AccessCheckResult:
-    """The result of a check.
+    """The result of an access check.
 
-    `chain` is the token that allows the call, from itself to its root. `missing` says what is missing, and `commands`
-    add it; each begins with the place where it must run. If only another node knows, `known` and `allowed` are False.
+    `chain` lists the token that allows the call and its ancestors. `missing` describes the missing grant, and
+    `commands` would add it; each is prefixed with where to run it. If only another node can decide, `known` and
+    `allowed` are False.
     """
 
     allowed: bool
@@ -46,16 +47,15 @@ def check_local_access(
     sent: Iterable[Token] = (),
     option: str = "",
 ) -> AccessCheckResult:
-    """Say whether the node of `context` lets `subject` invoke `capability`.
+    """Return whether the node of `context` lets `subject` invoke `capability`.
 
     `held` are the tokens that the node issued to `subject`, and `sent` the delegations that `subject` sends with its
     messages. `option` is the option with which the suggested command selects this context.
     """
     decision = decide_access(context, subject, capability, held, now_ns)
     if decision.allowed:
-        return AccessCheckResult(
-            True, decision.why, tuple(decision.token.iter_chain()) if decision.token else ()
-        )
+        chain = tuple(decision.token.iter_chain()) if decision.token else ()
+        return AccessCheckResult(True, decision.why, chain)
     if subject in context.ended:
         commands = (f"here: {DMS} invite", f"at the site of {subject}: {DMS} join LINK")
         return AccessCheckResult(False, decision.why, missing="a new invitation", commands=commands)
@@ -63,19 +63,21 @@ def check_local_access(
     if acceptance := next(_iter_accepting_tokens(context, subject, capability, sent, now_ns, problems), None):
         token, reason = acceptance
         return AccessCheckResult(True, reason, tuple(token.iter_chain()))
-    accepted = [token for token in context.anchors.require if _covers(context, token, capability, now_ns)]
+    accepted = [
+        token for token in context.anchors.require if _is_valid_anchor_for(context, token, capability, now_ns)
+    ]
     grant = f"here: {DMS} cap grant {option}{subject} {capability}"
-    others = dict.fromkeys(anchor.subject for anchor in accepted)
+    delegators = dict.fromkeys(anchor.subject for anchor in accepted)
     missing = f"a token for {capability} that names {subject}, from this node or one of its roots"
-    if others:
-        missing += f", or a delegation by {' or '.join(others)}, whose tokens for it are accepted here"
+    if delegators:
+        missing += f", or a delegation by {' or '.join(delegators)}, whose tokens for it are accepted here"
     return AccessCheckResult(
         False,
         "; ".join(dict.fromkeys([decision.why, *problems])),
         missing=missing,
         commands=(
             grant,
-            *(f"at the site of {did}: {DMS} cap grant {subject} {capability}" for did in others),
+            *(f"at the site of {did}: {DMS} cap grant {subject} {capability}" for did in delegators),
         ),
     )
 
@@ -88,7 +90,7 @@ def _iter_accepting_tokens(
     now_ns: int,
     problems: list[str],
 ) -> Iterator[tuple[Token, str]]:
-    """Yield each require anchor and each delegation in `sent` that lets a message of `subject` in, with the reason."""
+    """Yield each require anchor and each delegation in `sent` that authorizes `subject`, with the reason."""
     self_signed_token = _build_unsigned_invocation(subject, capability, context.did, now_ns)
     for anchor in context.anchors.require:
         if (
@@ -100,9 +102,8 @@ def _iter_accepting_tokens(
     for delegation in iter_usable_delegations(
         context, sent, subject, capability, context.did, now_ns, problems
     ):
-        if reduced_context.trusts(
-            _build_unsigned_invocation(subject, capability, context.did, now_ns, delegation)
-        ):
+        invocation = _build_unsigned_invocation(subject, capability, context.did, now_ns, delegation)
+        if reduced_context.trusts(invocation):
             yield delegation, f"a delegation by {delegation.issuer}, which {subject} sends along"
         else:
             problems.append(
@@ -121,20 +122,20 @@ class AccessRoute:
 def list_access_routes(
     context: CapabilityContext,
     subject: str,
-    below: Sequence[str],
+    prefixes: Sequence[str],
     held: Sequence[Token],
     sent: Sequence[Token],
     now_ns: int,
     *,
-    kept: Sequence[str] = (),
+    excluded: Sequence[str] = (),
 ) -> list[AccessRoute]:
-    """Return everything that by itself lets `subject` invoke a path below one of `below`, and below none of `kept`."""
+    """Return each independent route by which `subject` may invoke a path under `prefixes` but not under `excluded`."""
     # A chain allows the narrowest of its paths, so it is enough to try the paths that the tokens name.
-    written = (path for token in (*held, *sent, *context.anchors.require) for path in token.capabilities)
+    token_paths = (path for token in (*held, *sent, *context.anchors.require) for path in token.capabilities)
     candidate_paths = [
         path
-        for path in sorted({*below, *written})
-        if covered(tuple(below), (path,)) and not covered(tuple(kept), (path,))
+        for path in sorted({*prefixes, *token_paths})
+        if covered(tuple(prefixes), (path,)) and not covered(tuple(excluded), (path,))
     ]
     paths_by_token: dict[Token | None, list[str]] = {}
     reduced_context = _exclude_subject_anchors(context, subject)
@@ -145,21 +146,23 @@ def list_access_routes(
         routes += [
             token for token in held if decide_access(reduced_context, subject, path, (token,), now_ns).allowed
         ]
-        routes += [None] if subject in context.roots else []
+        if subject in context.roots:
+            routes.append(None)  # a root needs no token
         for route in routes:
-            if not covered(tuple(paths_by_token.setdefault(route, [])), (path,)):
-                paths_by_token[route].append(path)
+            route_paths = paths_by_token.setdefault(route, [])
+            if not covered(tuple(route_paths), (path,)):
+                route_paths.append(path)
     return [AccessRoute(token, tuple(paths)) for token, paths in paths_by_token.items()]
 
 
 def map_accepted_delegators(
-    context: CapabilityContext, below: Sequence[str], now_ns: int
+    context: CapabilityContext, prefixes: Sequence[str], now_ns: int
 ) -> dict[str, list[str]]:
-    """Return the DIDs whose delegations this node accepts for paths below one of `below`, with these paths."""
-    paths_by_did = {did: list(below) for did in context.roots}
+    """Map each DID whose delegations this node accepts to the paths under `prefixes` that it may delegate."""
+    paths_by_did = {did: list(prefixes) for did in context.roots}
     for anchor in context.anchors.require:
-        paths = [path for path in anchor.capabilities if covered(tuple(below), (path,))]
-        paths += [path for path in below if covered(anchor.capabilities, (path,))]
+        paths = [path for path in anchor.capabilities if covered(tuple(prefixes), (path,))]
+        paths += [path for path in prefixes if covered(anchor.capabilities, (path,))]
         if paths and context.find_token_error(anchor, now_ns) is None:
             paths_by_did[anchor.subject] = list(
                 dict.fromkeys([*paths_by_did.get(anchor.subject, ()), *paths])
@@ -170,7 +173,7 @@ def map_accepted_delegators(
 def check_remote_access(
     context: CapabilityContext, subject: str, capability: str, target: str, sent: Iterable[Token], now_ns: int
 ) -> AccessCheckResult:
-    """Say whether the node `target` lets `subject` invoke `capability`, as far as the node of `context` can know.
+    """Return whether the node `target` lets `subject` invoke `capability`, as far as the node of `context` can know.
 
     `sent` are the delegations that `subject` sends with its messages.
     """
@@ -186,13 +189,12 @@ def check_remote_access(
                 tuple(delegation.iter_chain()),
             )
     if usable:
-        others = " or ".join(dict.fromkeys(delegation.issuer for delegation in usable))
-        reason = (
-            f"a delegation by {others} goes with the message, and only {target} knows whether it accepts that"
-        )
+        delegators = " or ".join(dict.fromkeys(delegation.issuer for delegation in usable))
+        reason = f"a delegation by {delegators} goes with the message, and only {target} knows whether it accepts that"
     else:
         reason = f"this node knows no token that gives {subject} the capability {capability} at {target}"
-        reason = ": ".join(filter(None, (reason, "; ".join(dict.fromkeys(problems)))))
+        if problems:
+            reason += ": " + "; ".join(dict.fromkeys(problems))
     grant = (
         f"at {target}: {DMS} cap grant {subject} {capability}, and here: {DMS} cap anchor --provide TOKENS"
     )
@@ -219,7 +221,7 @@ def iter_usable_delegations(
 ) -> Iterator[Token]:
     """Yield the delegations in `sent` that let `subject` invoke `capability` at `audience`.
 
-    Add the faults of others to `problems`.
+    Appends to `problems` why the other delegations for this subject and audience are unusable.
     """
     for delegation in sent:
         if delegation.subject != subject or delegation.audience not in ("", audience):
@@ -249,15 +251,12 @@ def iter_usable_delegations(
 def _build_unsigned_invocation(
     subject: str, capability: str, audience: str, now_ns: int, delegation: Token | None = None
 ) -> Token:
-    """Return the token of a message by `subject`, without a signature. It rests on `delegation`, if any."""
+    """Return an unsigned invocation token of `subject`, chained to `delegation` if one is given."""
     return Token("invoke", subject, subject, audience, (), (capability,), b"", now_ns, chain=delegation)
 
 
 def _exclude_subject_anchors(context: CapabilityContext, subject: str) -> CapabilityContext:
-    """Return the context without the anchors that name `subject`.
-
-    With them, every token of `subject` would seem to count.
-    """
+    """Return the context without the anchors that name `subject`, which would make all its tokens look trusted."""
     require = (anchor for anchor in context.anchors.require if anchor.subject != subject)
     reduced_context = CapabilityContext(context.did, ended=context.ended)
     reduced_context.anchors = replace(
@@ -266,5 +265,5 @@ def _exclude_subject_anchors(context: CapabilityContext, subject: str) -> Capabi
     return reduced_context
 
 
-def _covers(context: CapabilityContext, anchor: Token, capability: str, now_ns: int) -> bool:
+def _is_valid_anchor_for(context: CapabilityContext, anchor: Token, capability: str, now_ns: int) -> bool:
     return covered(anchor.capabilities, (capability,)) and context.find_token_error(anchor, now_ns) is None

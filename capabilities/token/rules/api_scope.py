@@ -1,6 +1,6 @@
-"""The scope of an API token: chosen paths, an optional deployment, and an end.
+"""The scope of an API token: capability paths, an optional deployment, and an expiry.
 
-A scope only limits: a call needs both the right of the person and the permission of the scope.
+A scope only restricts: a call must be allowed by both the user's rights and the scope.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ DEPLOYMENT_SCOPED_PATHS = (
     "/dms/node/container/list",
     "/dms/node/container/stop",
     "/dms/node/deployment/delete",
-    "/dms/node/deployment/files",  # those of its next version
+    "/dms/node/deployment/files",  # the files for its next version
     "/dms/node/deployment/info",
     "/dms/node/deployment/list",
     "/dms/node/deployment/logs",
@@ -39,8 +39,8 @@ DEPLOYMENT_SCOPED_PATHS = (
 class ApiTokenScope:
     """The scope of an API token.
 
-    Without `capabilities`, it has all those of the person. `deployment` is an id or empty. With `until` None, the token
-    does not expire. `key` is the beginning of its text, which identifies it.
+    Empty `capabilities` means all of the user's. `deployment` is an id or empty. If `until` is None, the token does
+    not expire. `key` is the prefix that identifies the token.
     """
 
     capabilities: tuple[str, ...] = ()
@@ -49,7 +49,7 @@ class ApiTokenScope:
     key: str = ""
 
     @property
-    def whole(self) -> bool:
+    def is_unrestricted(self) -> bool:
         """Whether the scope allows everything that the person may do."""
         return not self.deployment and (not self.capabilities or "/" in self.capabilities)
 

@@ -25,9 +25,9 @@ def implies(capability: str, other: str) -> bool:
 
 def covered(paths: tuple[str, ...], wanted: Iterable[str]) -> bool:
     """Return whether each of `wanted` is implied by one of `paths`."""
-    for item in wanted:
+    for wanted_path in wanted:
         for path in paths:
-            if implies(path, item):
+            if implies(path, wanted_path):
                 break
         else:
             return False
@@ -35,7 +35,7 @@ def covered(paths: tuple[str, ...], wanted: Iterable[str]) -> bool:
 
 
 def describe_withdrawal(token: Token, revoked: Container[str]) -> str:
-    """Return how the token ended, by the keys in `revoked`: revoked, or given up by its holder; empty if it did not."""
+    """Describe whether the keys in `revoked` revoke or waive the token; return an empty string if neither."""
     if token.key in revoked:
         return "revoked"
     return "given up by its holder" if token.waiver_key in revoked else ""
@@ -101,6 +101,7 @@ def verify_token(
                 raise _build_denial_error(
                     "revoked", f"the token {link.key} is {withdrawal}", "Ask its issuer for a new one."
                 )
+    # A digest covers the whole chain behind a link, so the first cached link ends the search.
     unverified = []
     for link in links:
         if cache is not None and cache.is_verified(link.digest):
@@ -112,6 +113,7 @@ def verify_token(
     if unverified:
         # Check the whole chain, and not only the uncached links: the result must not depend on the cache.
         _validate_wallet_signed_size(links)
+    # Start at the root, so that a link is cached only after all its ancestors have been verified.
     for link in reversed(unverified):
         verify_token_signature(link)
         if cache is not None:
@@ -150,10 +152,7 @@ def _validate_wallet_signed_size(links: Iterable[Token]) -> None:
 
 
 def validate_chain_link(child: Token, parent: Token) -> None:
-    """Check that `child` may rest on `parent`: its issuer is the parent's subject, and it gives no more for no longer.
-
-    Raises TokenError.
-    """
+    """Raise TokenError unless `child` is issued by the subject of `parent`, within its rights and lifetime."""
     if parent.action != "delegate":
         raise _build_denial_error(
             "chain_action", f"a chain must consist of delegations, and this one has an `{parent.action}`"
@@ -220,7 +219,7 @@ def allows_delegation(
     capabilities: Iterable[str],
     action: str = "delegate",
 ) -> bool:
-    """Return whether `issuer` can issue a token with `action` that rests on `token`."""
+    """Return whether `issuer` can issue a token with `action` that is chained to `token`."""
     problems = iter_delegation_problems(
         token,
         issuer=issuer,
@@ -243,20 +242,23 @@ def iter_delegation_problems(
     capabilities: Iterable[str],
     action: str = "delegate",
 ) -> Iterator[Reason]:
-    """Yield why `issuer` cannot issue a token with `action` that rests on `token`, with the wrong field of each reason.
+    """Yield each reason why `issuer` cannot chain a token with `action` to `token`, with the offending field.
 
-    A delegation needs room for two links in the chain: itself, and a token that uses it. Other actions need one.
+    A delegation needs a remaining depth of two links: itself, and a token that uses it. Other actions need one.
     """
     if token.action != "delegate" or token.subject != issuer:
         yield Reason("chain_issuer", f"the token is not a delegation to {issuer}", "Anchor")
     if not _matches_audience(token, audience):
         yield Reason("chain_audience", f"the token is only for use at {token.audience}", "Audience")
     links_needed = 2 if action == "delegate" else 1
-    if any(link.depth and at + links_needed > link.depth for at, link in enumerate(token.iter_chain())):
+    if any(
+        link.depth and position + links_needed > link.depth
+        for position, link in enumerate(token.iter_chain())
+    ):
         yield Reason("depth", "the token may not be delegated any further", "Anchor")
-    ends_ns = min(link.expires_ns for link in token.iter_chain())
-    if ends_ns < expires_ns:
-        message = f"the token ends on {ns_to_datetime(ends_ns):%Y-%m-%d %H:%M} UTC, before the requested end"
+    chain_expires_ns = min(link.expires_ns for link in token.iter_chain())
+    if chain_expires_ns < expires_ns:
+        message = f"the token ends on {ns_to_datetime(chain_expires_ns):%Y-%m-%d %H:%M} UTC, before the requested end"
         yield Reason("chain_expiry", message, "LifetimeSeconds")
     for topic in topics:
         if not covered(token.topics, (topic,)):
@@ -278,7 +280,9 @@ def anchor_accepts_token(require: Token, token: Token) -> bool:
         if link.expires_ns < token.expires_ns:
             return False
     if require.depth:
-        positions = [at for at, link in enumerate(token.iter_chain()) if link.issuer == require.subject]
+        positions = [
+            position for position, link in enumerate(token.iter_chain()) if link.issuer == require.subject
+        ]
         if positions[-1] > require.depth:
             return False
     if require.audience and require.audience != token.audience:
@@ -287,7 +291,7 @@ def anchor_accepts_token(require: Token, token: Token) -> bool:
 
 
 def subsumes(token: Token, other: Token) -> bool:
-    """Return whether `token` replaces `other`: for the same issuer and subject it gives as much, for as long."""
+    """Return whether `token` makes `other` redundant: same parties, and at least the same rights and lifetime."""
     return (
         (token.action, token.issuer, token.subject) == (other.action, other.issuer, other.subject)
         and token.audience == other.audience

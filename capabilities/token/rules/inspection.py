@@ -1,4 +1,4 @@
-"""Inspection of a token: each link of its chain with its faults."""
+"""Lists the links of a token's chain, each with its validation errors."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from capabilities.token.rules.token_format import Token, TokenError
 
 
 class LinkDocument(TypedDict):
-    """One link of a chain as JSON, with its faults if it does not hold."""
+    """One link of a chain as JSON. `holds` is true if it is valid; otherwise `faults` lists the errors."""
 
     position: int
     action: str
@@ -59,9 +59,9 @@ class InspectedLink:
 
 
 def inspect_token_chain(token: Token, now_ns: int, revoked: Container[str] = ()) -> tuple[InspectedLink, ...]:
-    """Return every link from the token to the root of its chain with its faults.
+    """Return every link from the token to the root of its chain, with its validation errors.
 
-    `revoked` holds the keys of revoked tokens. For a revocation, only its signature is checked.
+    `revoked` holds the keys of revoked tokens. For a revocation, only the signature is checked.
     """
     return tuple(
         InspectedLink(position, link, tuple(_iter_link_problems(link, position, now_ns, revoked)))
@@ -75,8 +75,8 @@ def _iter_link_problems(link: Token, position: int, now_ns: int, revoked: Contai
             yield f"it expired at {ns_to_datetime(link.expires_ns):%Y-%m-%d %H:%M:%S} UTC"
         if link.depth and position > link.depth:
             yield f"its depth allows {link.depth} more links, and there are {position}"
-        if how := describe_withdrawal(link, revoked):
-            yield f"it is {how}"
+        if withdrawal := describe_withdrawal(link, revoked):
+            yield f"it is {withdrawal}"
     with _collect_token_errors() as problems:
         verify_token_signature(link)
     yield from problems

@@ -33,12 +33,12 @@ ACTIONS = frozenset({"invoke", "delegate", "broadcast", "revoke"})
 NONCE_BYTES = 12
 _NONCE_MAX = 64
 _PATH_MAX = 512
-_FORMS = frozenset({"dms", "ucan"})
+_TOKEN_FORMATS = frozenset({"dms", "ucan"})
 _CLAIM_FIELDS = frozenset(
     {"act", "iss", "sub", "aud", "topic", "cap", "nonce", "exp", "depth", "chain", "sig"}
 )
-_URI = frozenset({"uri"})
-_LIST = frozenset({"tok"})
+_DID_FIELDS = frozenset({"uri"})
+_LIST_FIELDS = frozenset({"tok"})
 _SIGNED_PREFIX = b"dms:token:"
 
 
@@ -49,7 +49,7 @@ class DidObject(TypedDict, total=False):
 
 
 class TokenClaims(TypedDict, total=False):
-    """The signed members of a token. `chain` is the token that it rests on."""
+    """The signed fields of a token. `chain` is its parent token."""
 
     act: str
     iss: DidObject
@@ -71,7 +71,7 @@ class TokenDocument(TypedDict):
 
 
 class TokenListDocument(TypedDict, total=False):
-    """A token list as JSON; an empty one has no member."""
+    """A token list as JSON; an empty list omits `tok`."""
 
     tok: list[TokenDocument]
 
@@ -91,7 +91,7 @@ class TokenError(Refusal):
 
 
 def build_bad_token_error(detail: str, hint: str = "") -> TokenError:
-    """Return the fault for a malformed token."""
+    """Return the error for a malformed token."""
     return TokenError("bad_token", f"bad token: {detail}", check="form", hint=hint)
 
 
@@ -111,21 +111,21 @@ def parse_did_object(value: Any, where: str) -> str:
         return validate_did(uri)
     if value is None:
         return ""
-    return validate_did(read_json_string(read_json_fields(value, _URI, where).get("uri"), where))
+    return validate_did(read_json_string(read_json_fields(value, _DID_FIELDS, where).get("uri"), where))
 
 
 @lru_cache(maxsize=1024)
-def validate_token_path(path: str, what: str) -> str:
-    """Return `path` if it is a valid capability or topic, as `what` says. Raises TokenError otherwise."""
+def validate_token_path(path: str, kind: str) -> str:
+    """Return `path` if it is valid for its `kind`, "capability" or "topic". Raises TokenError otherwise."""
     if len(path) > _PATH_MAX:
-        raise build_bad_token_error(f"{what} of {len(path)} characters", f"It may have at most {_PATH_MAX}.")
-    if what == "capability" and not path.startswith("/"):
+        raise build_bad_token_error(f"{kind} of {len(path)} characters", f"It may have at most {_PATH_MAX}.")
+    if kind == "capability" and not path.startswith("/"):
         raise build_bad_token_error(
-            f"{what} {path!r} does not begin with a slash", "Use a path such as /dms/node."
+            f"{kind} {path!r} does not begin with a slash", "Use a path such as /dms/node."
         )
     if not path or (path.endswith("/") and path != "/"):
         raise build_bad_token_error(
-            f"{what} {path!r} is empty or ends with a slash", "Leave the last slash out."
+            f"{kind} {path!r} is empty or ends with a slash", "Leave the last slash out."
         )
     return path
 
@@ -138,17 +138,17 @@ def split_token_key(key: str) -> tuple[str, str, str]:
 
 
 def swap_issuer_and_subject(key: str) -> str:
-    """Return the key with issuer and subject in each other's place: a token's, and that of its waiver."""
+    """Convert a token's key to the key of its waiver, or the reverse."""
     issuer, subject, nonce = split_token_key(key)
     return f"{subject}#{issuer}#{nonce}"
 
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A token. `chain` is the delegation on which it rests, or None for a self-signed token.
+    """A capability token. `chain` is its parent delegation, or None for a self-signed token.
 
-    Times are nanoseconds since 1970. `capabilities_null` says that the list was null in the message: the signed bytes
-    differ from those of an empty list.
+    Times are nanoseconds since 1970. `capabilities_null` records that the list was null on the wire, because null
+    and an empty list produce different signed bytes.
     """
 
     action: str
@@ -169,7 +169,7 @@ class Token:
     def parse(cls, document: Any, *, max_links: int = NUMBERS.token_chain_max_links) -> Token:
         """Return the token in `{"dms": {...}}`. Raises TokenError (bad_token) if it is malformed."""
         try:
-            return _parse(document, max_links)
+            return _parse_token(document, max_links)
         except TokenError:
             raise
         except Refusal as error:
@@ -215,25 +215,25 @@ class Token:
             link = link.chain
 
     def document(self) -> TokenDocument:
-        """Return the token as a JSON value, with its members in the order of the wire format."""
-        inner: TokenClaims = {
+        """Return the token as a JSON value, with its fields in wire order."""
+        claims: TokenClaims = {
             "act": self.action,
             "iss": build_did_object(self.issuer),
             "sub": build_did_object(self.subject),
             "aud": build_did_object(self.audience),
         }
         if self.topics:
-            inner["topic"] = list(self.topics)
-        inner["cap"] = None if self.capabilities_null else list(self.capabilities)
-        inner["nonce"] = quote_bytes(self.nonce)[1:-1]
-        inner["exp"] = self.expires_ns
+            claims["topic"] = list(self.topics)
+        claims["cap"] = None if self.capabilities_null else list(self.capabilities)
+        claims["nonce"] = quote_bytes(self.nonce)[1:-1]
+        claims["exp"] = self.expires_ns
         if self.depth:
-            inner["depth"] = self.depth
+            claims["depth"] = self.depth
         if self.chain is not None:
-            inner["chain"] = self.chain.document()
+            claims["chain"] = self.chain.document()
         if self.signature:
-            inner["sig"] = quote_bytes(self.signature)[1:-1]
-        return {"dms": inner}
+            claims["sig"] = quote_bytes(self.signature)[1:-1]
+        return {"dms": claims}
 
     def _format_unsigned(self) -> str:
         text: str | None = self._memo.get("unsigned")
@@ -259,33 +259,33 @@ class Token:
         return _SIGNED_PREFIX + self._format_unsigned().encode() + b"}"
 
 
-def _parse(document: Any, links: int) -> Token:
-    if links <= 0:
+def _parse_token(document: Any, links_left: int) -> Token:
+    if links_left <= 0:
         raise build_bad_token_error(
             "the chain is too long", f"It may have at most {NUMBERS.token_chain_max_links} links."
         )
-    forms = read_json_fields(document, _FORMS, "token")
-    if forms.get("dms") is None:
+    formats = read_json_fields(document, _TOKEN_FORMATS, "token")
+    if formats.get("dms") is None:
         raise build_bad_token_error(
-            "it has no member `dms`", "Standard UCANs are not supported." if forms else ""
+            "it has no member `dms`", "Standard UCANs are not supported." if formats else ""
         )
-    get = read_json_fields(forms["dms"], _CLAIM_FIELDS, "dms").get
-    action = get("act")
+    get_claim = read_json_fields(formats["dms"], _CLAIM_FIELDS, "dms").get
+    action = get_claim("act")
     if type(action) is not str or action not in ACTIONS:
         raise build_bad_token_error(
             f"unknown action {action!r}", "Use invoke, delegate, broadcast or revoke."
         )
-    issuer, subject = parse_did_object(get("iss"), "iss"), parse_did_object(get("sub"), "sub")
+    issuer, subject = parse_did_object(get_claim("iss"), "iss"), parse_did_object(get_claim("sub"), "sub")
     if not issuer or not subject:
         raise build_bad_token_error("it needs an issuer and a subject")
-    audience = get("aud")
-    topics = get("topic")
-    paths = get("cap")
-    nonce = read_json_bytes(get("nonce"), "nonce")
+    audience = get_claim("aud")
+    topics = get_claim("topic")
+    paths = get_claim("cap")
+    nonce = read_json_bytes(get_claim("nonce"), "nonce")
     if not nonce or len(nonce) > _NONCE_MAX:
         raise build_bad_token_error("it needs a valid nonce", f"Use {NONCE_BYTES} random bytes.")
-    depth = get("depth")
-    chain = get("chain")
+    depth = get_claim("depth")
+    chain = get_claim("chain")
     token = Token(
         action,
         issuer,
@@ -294,10 +294,10 @@ def _parse(document: Any, links: int) -> Token:
         read_json_strings(topics, "topic") if topics is not None else (),
         read_json_strings(paths, "cap"),
         nonce,
-        read_json_uint64(get("exp"), "exp"),
+        read_json_uint64(get_claim("exp"), "exp"),
         read_json_uint64(depth, "depth") if depth is not None else 0,
-        None if chain is None else _parse(chain, links - 1),
-        read_json_bytes(get("sig"), "sig") or b"",
+        None if chain is None else _parse_token(chain, links_left - 1),
+        read_json_bytes(get_claim("sig"), "sig") or b"",
         paths is None,
     )
     _validate_paths(token)
@@ -330,7 +330,7 @@ def issue_token(
 ) -> Token:
     """Return a token signed by `private_key`. Raises TokenError if it would be malformed.
 
-    This does not check whether the token may rest on `chain`; call `chains.allows_delegation` first.
+    This does not check whether the token may be chained to `chain`; call `chains.allows_delegation` first.
     """
     if action not in ACTIONS:
         raise build_bad_token_error(
@@ -417,32 +417,37 @@ class TokenList:
     @classmethod
     def parse(cls, data: bytes, *, max_bytes: int = NUMBERS.consumed_tokens_max_bytes) -> TokenList:
         """Return the tokens in `data`. Raises TokenError at the first malformed one."""
-        return cls(tuple(Token.parse(item) for item in _decode_token_documents(data, max_bytes)))
+        return cls(
+            tuple(Token.parse(token_document) for token_document in _decode_token_documents(data, max_bytes))
+        )
 
     @classmethod
     def from_document(cls, document: Any) -> TokenList:
         """Return the tokens in a JSON value, where null means none. Raises TokenError at the first malformed one."""
         return cls(
             tuple(
-                Token.parse(item) for item in _extract_token_documents({} if document is None else document)
+                Token.parse(token_document)
+                for token_document in _extract_token_documents({} if document is None else document)
             )
         )
 
     @classmethod
     def from_token_or_list(cls, document: Any) -> TokenList:
         """Return the tokens in a JSON value, which is a token list or a single token. Raises TokenError."""
-        is_single_token = isinstance(document, dict) and len(document) == 1 and bool(_FORMS & document.keys())
+        is_single_token = (
+            isinstance(document, dict) and len(document) == 1 and bool(_TOKEN_FORMATS & document.keys())
+        )
         return cls((Token.parse(document),)) if is_single_token else cls.from_document(document)
 
     @classmethod
     def parse_leniently(
         cls, data: bytes, *, max_bytes: int = NUMBERS.consumed_tokens_max_bytes
     ) -> tuple[TokenList, tuple[TokenError, ...]]:
-        """Return the well-formed tokens in `data`, and the fault of each other token."""
+        """Return the well-formed tokens in `data`, and an error for each malformed one."""
         tokens, errors = [], []
-        for item in _decode_token_documents(data, max_bytes):
+        for token_document in _decode_token_documents(data, max_bytes):
             try:
-                tokens.append(Token.parse(item))
+                tokens.append(Token.parse(token_document))
             except TokenError as error:
                 errors.append(error)
         return cls(tuple(tokens)), tuple(errors)
@@ -465,11 +470,11 @@ def _decode_token_documents(data: bytes, max_bytes: int) -> list[Any]:
 
 def _extract_token_documents(document: Any) -> list[Any]:
     try:
-        items = read_json_fields(document, _LIST, "tokens").get("tok")
+        token_documents = read_json_fields(document, _LIST_FIELDS, "tokens").get("tok")
     except InvalidJsonError as error:
         raise build_bad_token_error(error.detail, error.hint) from None
-    if items is None:
+    if token_documents is None:
         return []
-    if type(items) is not list:
+    if type(token_documents) is not list:
         raise build_bad_token_error("tok is not a list")
-    return items
+    return token_documents

@@ -1,1 +1,1 @@
-"""The rows of what deployments keep and mount: secrets, copies of volumes, and datasets."""
+"""The models of secrets, volume transfers and datasets."""

@@ -47,17 +47,17 @@ class Secret(Recorded):
 
     @property
     def owner_key(self) -> str:
-        """Its person or team, as work stores that beside the name."""
+        """The key of the owning person or team, as stored in `name_owners`."""
         return make_owner_key(self.team or self.owner)
 
     @property
     def full_name(self) -> str:
-        """The name under which every user of the secret finds it: that of a team's secret begins with the team."""
+        """The unambiguous name of the secret. A team's secret is prefixed with the team."""
         return f"{self.team}/{self.name}" if self.team else self.name
 
 
 class AllocationSecrets(models.Model):
-    """The secrets that an allocation has had in any attempt, sealed for the node that reads its log and hides them."""
+    """The secrets of all attempts of an allocation, encrypted for the node that redacts them from its log."""
 
     allocation = models.OneToOneField(
         Allocation, primary_key=True, on_delete=models.CASCADE, related_name="had_secrets"

@@ -1,4 +1,4 @@
-"""The models of the copying of a volume, and of the wishes for its backups."""
+"""Volume transfers and the backup settings of volumes."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ class Transfer(models.Model):
 
 
 class VolumeBackup(models.Model):
-    """The wishes for the backups of a volume, and the end of the last one. Its snapshots have their own rows."""
+    """A volume's backup settings and requests, and how its last backup ended. Snapshots have their own rows."""
 
     volume = models.OneToOneField("node.Volume", on_delete=models.CASCADE, related_name="backup")
     left_out = models.BooleanField(default=False, help_text="The backups of the site leave it out.")

@@ -60,7 +60,7 @@ def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayRe
         team=team,
     )
     concurrency = min(tasks.at_once or len(tasks.lines), len(tasks.lines))
-    gate.require_owner_approval(task, agreed=request.agreed, queue=True, times=concurrency)
+    gate.require_owner_approval(task, agreed=request.agreed, queue=True, concurrency=concurrency)
     options = ArrayOptions(
         name=request.name,
         retries=request.retries,

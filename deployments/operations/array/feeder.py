@@ -83,7 +83,7 @@ def require_array_price_approval(array: Array, submitted: SubmittedFile) -> None
         team=array.team,
     )
     at_once = min(array.at_once or array.total, array.total - array.done)
-    gate.require_price_approval(task, array.owner, agreed=False, times=at_once)
+    gate.require_price_approval(task, array.owner, agreed=False, concurrency=at_once)
 
 
 def _sync_and_count_slots(array: Array, has_pending_output: PendingOutputCheck, now: datetime) -> int:

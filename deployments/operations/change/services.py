@@ -85,7 +85,7 @@ def build_version_change(
 ) -> VersionChange:
     """Check an ensemble as the next version. Raise Refusal if it could never run, or if its author may not write it."""
     require_changeable(deployment)
-    if deployment.run_of:
+    if deployment.parent_schedule_id:
         hint = (
             f"keep `schedule` in its file to change the schedule, or delete that first: {DMS} schedule delete"
         )
@@ -176,7 +176,7 @@ def apply_version_change(
             sum_resource_amounts(load_deployment_demand(deployment).parts),
         )
         gate.require_admission(
-            work, now, predecessors=list_pending_predecessors(deployment), charged=grown != Resources()
+            work, now, predecessors=list_pending_predecessors(deployment), adds_cost=grown != Resources()
         )
         version = create_next_version(
             deployment, ensemble, source=change.source, author=author.did, note=note, restores=change.restores

@@ -153,7 +153,7 @@ class DeploymentHeader:
     @cached_property
     def schedule(self) -> tuple[str, str] | None:
         """The id of its schedule or its hours, and the words of the link there."""
-        if key := self.deployment.run_of:
+        if key := self.deployment.parent_schedule_id:
             return key, "Run of a schedule"
         ensemble = find_readable_ensemble(self.deployment.version_id)
         if not (ensemble and ensemble.timing.hours):

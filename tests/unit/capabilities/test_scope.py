@@ -28,15 +28,15 @@ def test_a_token_made_with_a_token_lets_nothing_more_through(first, second, path
 
 def test_a_token_for_a_deployment_makes_nothing_new_and_leaves_the_machine_alone():
     scope = ApiTokenScope(deployment="d" * 64)
-    assert not scope.whole
+    assert not scope.is_unrestricted
     for path in ("/dms/node/deployment/new", "/dms/node/drain", "/dms/user/add", "/dms/token/new", "/dms/me"):
         assert "is only for the deployment" in scope.describe_denial(path)
     assert scope.describe_denial("/dms/node/deployment/logs") == ""
     assert "covers only" in ApiTokenScope(("/dms/node/deployment/list",)).describe_denial(
         "/dms/node/deployment/listing"
     )
-    assert ApiTokenScope().whole
-    assert ApiTokenScope(("/",)).whole
+    assert ApiTokenScope().is_unrestricted
+    assert ApiTokenScope(("/",)).is_unrestricted
 
 
 def test_what_is_listed_as_of_a_deployment_is_there():
