@@ -53,7 +53,7 @@ def fault_of(leaf: Token, *, now_ns: int = NOW, revoked: frozenset[str] = frozen
         ("", "", False),
     ],
 )
-def test_implication(held: str, wanted: str, answer: bool) -> None:
+def test_path_implies_itself_and_its_subpaths(held: str, wanted: str, answer: bool) -> None:
     assert implies(held, wanted) is answer
 
 
@@ -65,7 +65,9 @@ def test_implication_is_an_order(a: str, b: str, c: str) -> None:
 
 
 @given(st.lists(PATHS, max_size=3), st.lists(PATHS, max_size=3), st.integers(-2, 2), st.integers(0, 3))
-def test_a_link_only_ever_narrows(held: list[str], wanted: list[str], later: int, depth: int) -> None:
+def test_child_token_cannot_exceed_its_parent(
+    held: list[str], wanted: list[str], later: int, depth: int
+) -> None:
     parent = token("org", "unit", *held, topics=held, depth=depth)
     child = token("unit", "bob", *wanted, topics=wanted, chain=parent, expires_ns=LATER + later)
     narrower = all(any(implies(have, want) for have in held) for want in wanted)
@@ -86,7 +88,7 @@ def test_depth_counts_links_to_the_root(depth: int, links: int) -> None:
         verify_token(leaf, now_ns=NOW)
 
 
-def test_the_very_nanosecond() -> None:
+def test_token_expires_one_nanosecond_after_its_expiry_time() -> None:
     leaf = chain()
     verify_token(leaf, now_ns=LATER)
     fault = fault_of(leaf, now_ns=LATER + 1)
@@ -94,7 +96,7 @@ def test_the_very_nanosecond() -> None:
     assert str(LATER) in fault.detail and str(LATER + 1) in fault.detail
 
 
-def test_an_expired_ancestor() -> None:
+def test_token_with_expired_ancestor_is_rejected() -> None:
     first = token("org", "unit", "/dms", expires_ns=NOW - 1)
     forged = token("unit", "bob", "/dms", chain=first)
     assert fault_of(forged).code == "capability_expired"
@@ -152,7 +154,7 @@ def test_no_link_can_be_altered(what: str, position: int) -> None:
         ("chain_audience", lambda parent: token("unit", "bob", chain=parent, audience="eve")),
     ],
 )
-def test_a_signed_link_that_takes_more(check: str, forge: Callable[[Token], Token]) -> None:
+def test_signed_link_that_exceeds_its_parent_is_rejected(check: str, forge: Callable[[Token], Token]) -> None:
     parent = token("org", "unit", "/dms", topics=["/t"], audience="node")
     forged = forge(parent)
     if check != "chain_audience":
@@ -163,22 +165,22 @@ def test_a_signed_link_that_takes_more(check: str, forge: Callable[[Token], Toke
 
 
 @pytest.mark.parametrize("action", ["invoke", "broadcast", "revoke"])
-def test_only_delegations_carry_others(action: str) -> None:
+def test_parent_token_must_be_a_delegation(action: str) -> None:
     parent = token("org", "unit", "/dms", action=action)
     assert fault_of(token("unit", "bob", "/dms", chain=parent)).check == "chain_action"
 
 
-def test_a_foreign_signature() -> None:
+def test_signature_by_another_key_is_rejected() -> None:
     assert fault_of(signed_by("eve", token("org", "unit", "/dms"))).check == "signature"
 
 
-def test_an_issuer_without_a_key() -> None:
+def test_issuer_without_public_key_is_rejected() -> None:
     forged = replace(token("org", "unit", "/dms"), issuer="did:web:example.org")
     assert fault_of(forged).check == "issuer"
 
 
 @pytest.mark.parametrize("position", [0, 1, 2])
-def test_a_revocation_counts_at_once_also_for_known_chains(position: int) -> None:
+def test_revocation_applies_to_cached_chains(position: int) -> None:
     leaf, cache = chain(), ChainCache()
     verify_token(leaf, now_ns=NOW, cache=cache)
     revoked = {list(leaf.iter_chain())[position].key}
@@ -188,7 +190,7 @@ def test_a_revocation_counts_at_once_also_for_known_chains(position: int) -> Non
     verify_token(leaf, now_ns=NOW, revoked={"other"}, cache=cache)
 
 
-def test_expiry_counts_also_for_known_chains() -> None:
+def test_expiry_applies_to_cached_chains() -> None:
     leaf, cache = chain(), ChainCache()
     verify_token(leaf, now_ns=NOW, cache=cache)
     with pytest.raises(TokenError):
@@ -215,7 +217,7 @@ def test_the_cache_is_bounded_and_keeps_no_bad_token() -> None:
     assert len(cache) == 0
 
 
-def test_allow_invocation() -> None:
+def test_invocation_must_match_subject_audience_and_capability() -> None:
     leaf = chain("/dms/node/peers")
     assert allows_invocation(leaf, DIDS["actor"], DIDS["nodeid"], "/dms/node/peers/ping")
     assert not allows_invocation(leaf, DIDS["eve"], DIDS["nodeid"], "/dms/node/peers")
@@ -227,7 +229,7 @@ def test_allow_invocation() -> None:
     assert allows_invocation(replace(leaf, audience=""), DIDS["actor"], DIDS["eve"], "/dms/node/peers")
 
 
-def test_allow_broadcast() -> None:
+def test_broadcast_must_match_topic_and_capability() -> None:
     leaf = token("bob", "actor", "/broadcast", action="broadcast", topics=["/nunet"])
     assert allows_broadcast(leaf, DIDS["actor"], "/nunet/hello", "/broadcast/hello")
     assert not allows_broadcast(leaf, DIDS["actor"], "/other", "/broadcast/hello")
@@ -246,7 +248,7 @@ def test_allow_broadcast() -> None:
         (2, "broadcast", True),
     ],
 )
-def test_allow_delegation_leaves_room(depth: int, action: str, answer: bool) -> None:
+def test_delegation_needs_remaining_depth(depth: int, action: str, answer: bool) -> None:
     parent = token("org", "unit", "/dms", depth=depth)
     wanted = {
         "audience": "",
@@ -261,7 +263,7 @@ def test_allow_delegation_leaves_room(depth: int, action: str, answer: bool) -> 
     assert not allows_delegation(parent, issuer=DIDS["unit"], **(wanted | {"topics": ("/t",)}))  # type: ignore[arg-type]
 
 
-def test_allow_action() -> None:
+def test_require_anchor_accepts_only_covered_chains() -> None:
     leaf = chain("/dms/node/peers")
     require = token("node", "org", "/dms", expires_ns=LATER)
     assert anchor_accepts_token(require, leaf)
@@ -276,7 +278,7 @@ def test_allow_action() -> None:
     assert not anchor_accepts_token(require, token("org", "actor", "/dms", topics=["/t"], action="invoke"))
 
 
-def test_anchors_of_a_chain() -> None:
+def test_chain_reports_its_issuers_and_root() -> None:
     leaf = chain()
     assert all(has_issuer_in_chain(leaf, DIDS[name]) for name in ("org", "unit", "bob"))
     assert not has_issuer_in_chain(leaf, DIDS["actor"])
@@ -284,7 +286,7 @@ def test_anchors_of_a_chain() -> None:
     assert not is_root_issuer(leaf, DIDS["bob"])
 
 
-def test_subsumption_looks_at_topics_too() -> None:
+def test_subsumption_compares_topics() -> None:
     wide = token("org", "unit", "/dms", topics=["/a", "/b"], expires_ns=LATER + SECOND)
     assert subsumes(wide, token("org", "unit", "/dms/node", topics=["/a"]))
     assert not subsumes(wide, token("org", "unit", "/dms/node", topics=["/c"]))

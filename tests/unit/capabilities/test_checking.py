@@ -19,7 +19,7 @@ def context(**more: object) -> CapabilityContext:
     return CapabilityContext(DIDS["node"], **more)  # type: ignore[arg-type]
 
 
-def test_a_grant_of_the_node_is_the_chain() -> None:
+def test_allowed_result_contains_the_granting_token() -> None:
     held = token("node", "bob", "/dms/node")
     answer = access_check.check_local_access(context(), DIDS["bob"], "/dms/node/peers", [held], NOW)
     assert answer.allowed
@@ -28,7 +28,7 @@ def test_a_grant_of_the_node_is_the_chain() -> None:
     assert access_check.check_local_access(context(roots=[DIDS["org"]]), DIDS["org"], "/dms", [], NOW).allowed
 
 
-def test_no_says_what_is_missing_and_which_command_adds_it() -> None:
+def test_denial_names_missing_grant_and_command_to_add_it() -> None:
     state = context(require=[token("node", "org", "/dms")])
     answer = access_check.check_local_access(
         state, DIDS["bob"], "/dms/node", [token("node", "bob", "/public")], NOW
@@ -45,12 +45,12 @@ def test_no_says_what_is_missing_and_which_command_adds_it() -> None:
     assert not access_check.check_local_access(state, DIDS["org"], "/public", [], NOW).allowed
 
 
-def test_a_require_anchor_counts_as_at_the_door() -> None:
+def test_access_check_applies_require_anchors() -> None:
     elsewhere = context(require=[token("node", "org", "/dms", audience="eve")])
     assert not access_check.check_local_access(elsewhere, DIDS["org"], "/dms/node", [], NOW).allowed
 
 
-def test_another_node_is_sure_to_accept_only_what_it_has_issued_itself() -> None:
+def test_remote_access_is_certain_only_for_tokens_issued_by_target() -> None:
     state = CapabilityContext(DIDS["bob"])
     given_to_bob = token("org", "bob", "/dms", audience="node")
     own = token("unit", "bob", "/dms", chain=token("node", "unit", "/dms"))
@@ -101,7 +101,7 @@ TOKENS = st.builds(
     st.sampled_from(NAMES),
     st.sampled_from(PATHS),
 )
-def test_it_agrees_with_the_door(
+def test_access_check_agrees_with_message_authorization(
     held: list[Token], require: list[Token], roots: set[str], who: str, can: str
 ) -> None:
     state = context(require=require, roots=[DIDS[name] for name in roots])

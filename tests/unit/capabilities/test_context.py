@@ -59,7 +59,7 @@ def test_strangers_interoperate_through_an_organisation() -> None:
 
 
 @pytest.mark.parametrize("trust", ["root", "own", "require"])
-def test_each_way_to_trust(trust: str) -> None:
+def test_each_kind_of_trust_admits_a_chain(trust: str) -> None:
     leaf = chain()
     state = {
         "root": context(roots=[DIDS["org"]]),
@@ -100,7 +100,7 @@ def test_hostile_tokens_are_skipped_and_the_good_one_counts() -> None:
     assert state.consume(DIDS["bob"], blob(*hostile, leaf), NOW + 1) == (leaf,)
 
 
-def test_blobs_that_are_no_lists() -> None:
+def test_malformed_token_blob_is_rejected() -> None:
     state = requiring()
     for data, code in ((b"x", "bad_token"), (b" " * 16_385, "blob_too_big"), (b"[" * 16_000, "bad_token")):
         with pytest.raises(TokenError) as caught:
@@ -144,7 +144,7 @@ def test_a_revoked_anchor_is_dropped() -> None:
     assert not admitted(state, chain())
 
 
-def test_anchors_come_all_or_none() -> None:
+def test_anchors_are_added_atomically() -> None:
     state, good = context(), token("node", "org", "/dms")
     bad = {
         "require": [good, replace(good, signature=bytes(64))],
@@ -184,7 +184,7 @@ def test_anchors_are_merged_listed_and_removed() -> None:
     assert (left.roots, left.require, left.provide) == (frozenset(), (topics,), ())
 
 
-def test_sweep_forgets_what_expired() -> None:
+def test_sweep_removes_expired_tokens() -> None:
     state = requiring()
     for second in range(3):
         leaf = token("org", "actor", "/dms", action="invoke", expires_ns=NOW + second * SECOND)
@@ -193,7 +193,7 @@ def test_sweep_forgets_what_expired() -> None:
     assert state.sweep(LATER) == 2
 
 
-def test_broadcasts() -> None:
+def test_broadcast_is_admitted_only_for_covered_topic_and_capability() -> None:
     state = requiring()
     state.add_roots(require=[token("node", "org", "/broadcast", topics=["/nunet"])], now_ns=NOW)
     leaf = token("org", "actor", "/broadcast", action="broadcast", topics=["/nunet"])
@@ -220,7 +220,7 @@ def test_the_store_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert state.sweep(LATER + 1) == 6
 
 
-def test_a_saved_context() -> None:
+def test_saved_context_keeps_its_anchors() -> None:
     gone = token("node", "bob", "/dms")
     state = context(roots=[DIDS["org"]], require=[token("node", "org", "/dms")], revoked=["bare key"])
     state.add_roots(

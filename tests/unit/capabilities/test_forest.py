@@ -56,17 +56,17 @@ def seen(*, past: bool = False) -> list[tuple[int, str, str]]:
     )
 
 
-def test_each_stands_under_the_one_it_rests_on(line: list[Token]) -> None:
+def test_token_is_listed_under_its_parent(line: list[Token]) -> None:
     assert seen() == [(depth, name, "in force") for depth, name in enumerate(("ann", "ben", "cleo", "dan"))]
 
 
-def test_what_a_revoked_link_carries_is_void(line: list[Token]) -> None:
+def test_descendants_of_revoked_token_are_void(line: list[Token]) -> None:
     revoke_issued_token(line[1])
     assert [state for _, _, state in seen(past=True)] == ["in force", "revoked", "void", "void"]
     assert seen() == [(0, "ann", "in force")]
 
 
-def test_an_end_that_is_near_and_one_that_was(line: list[Token]) -> None:
+def test_tree_marks_expiring_and_expired_tokens(line: list[Token]) -> None:
     now = timezone.now()
     Token.objects.filter(pk=line[3].pk).update(created_at=now - 100 * DAY, expires_at=now + DAY)
     assert seen()[-1] == (3, "dan", "ends soon")
@@ -75,19 +75,19 @@ def test_an_end_that_is_near_and_one_that_was(line: list[Token]) -> None:
     assert len(seen()) == 3
 
 
-def test_a_wide_tree_is_cut(line: list[Token], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_tree_is_truncated(line: list[Token], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forest, "BRANCHES_MAX", 2)
     assert len(seen()) == 3
 
 
-def test_tokens_of_earlier_releases_find_what_they_rest_on(line: list[Token]) -> None:
+def test_migration_links_tokens_to_their_parents(line: list[Token]) -> None:
     Token.objects.update(parent=None)
     migration = importlib.import_module("capabilities.migrations.0006_token_parents")
     migration.find_parents(apps, SimpleNamespace(connection=connection))
     assert [row.parent_id for row in Token.objects.order_by("pk")] == [None, *(row.pk for row in line[:-1])]
 
 
-def test_what_a_token_is_goes_with_its_links(line: list[Token]) -> None:
+def test_tree_has_all_dids_and_stored_token_has_full_chain(line: list[Token]) -> None:
     now, visible = timezone.now(), Token.objects.all()
     trees = forest.build_token_trees(list(forest.list_top_level_tokens(visible, now)), visible, now)
     assert forest.collect_tree_dids(trees) == set(

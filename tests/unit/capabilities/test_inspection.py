@@ -12,7 +12,7 @@ from capabilities.token.rules.tokens import TokenError, TokenList, issue_revocat
 from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, chain, token
 
 
-def test_a_good_chain_holds_from_the_token_to_its_root() -> None:
+def test_valid_chain_has_no_errors_at_any_link() -> None:
     found = inspect_token_chain(chain(), NOW)
     assert [link.position for link in found] == list(range(len(found)))
     assert all(link.document()["holds"] for link in found)
@@ -41,7 +41,7 @@ def test_an_altered_field_shows_at_its_link(field: str) -> None:
         verify_token(altered, now_ns=NOW)
 
 
-def test_every_fault_is_told_not_only_the_first() -> None:
+def test_inspection_reports_every_error() -> None:
     parent = token("node", "org", "/dms/node", depth=1, expires_ns=NOW - SECOND)
     child = token("eve", "bob", "/dms", chain=parent)
     found = inspect_token_chain(child, NOW, {parent.key})
@@ -50,13 +50,13 @@ def test_every_fault_is_told_not_only_the_first() -> None:
     assert [fault.split()[1] for fault in found[1].faults] == ["expired", "is"]
 
 
-def test_a_revocation_stands_by_itself() -> None:
+def test_revocation_is_valid_without_a_chain() -> None:
     gone = token("org", "bob", "/dms", expires_ns=NOW - SECOND)
     (found,) = inspect_token_chain(issue_revocation(KEYS["org"], gone), NOW, {gone.key})
     assert not found.faults
 
 
-def test_every_expiry_that_a_token_can_hold_is_a_time() -> None:
+def test_every_uint64_expiry_converts_to_datetime() -> None:
     assert (ns_to_datetime(0).year, ns_to_datetime(2**64 - 1).year) == (1970, 2554)
 
 

@@ -17,7 +17,7 @@ def bob(**more: object) -> CapabilityContext:
     return CapabilityContext(DIDS["bob"], **more)  # type: ignore[arg-type]
 
 
-def test_grant() -> None:
+def test_grant_issues_a_self_signed_delegation() -> None:
     granted = bob().grant(KEYS["bob"], subject=DIDS["eve"], capabilities=["/x"], expires_ns=LATER, depth=1)
     assert (granted.issuer, granted.action, granted.chain) == (DIDS["bob"], "delegate", None)
     verify_token(granted, now_ns=NOW)
@@ -26,7 +26,7 @@ def test_grant() -> None:
     assert caught.value.code == "bad_context"
 
 
-def test_delegate_rests_on_every_anchor_that_covers_all() -> None:
+def test_delegate_issues_one_token_per_covering_anchor() -> None:
     wide, narrow = token("org", "bob", "/dms", topics=["/t"]), token("unit", "bob", "/dms/node")
     state = bob(provide=[wide, narrow, token("org", "bob", "/other")])
     minted = state.delegate(KEYS["bob"], subject=DIDS["eve"], capabilities=["/dms/node/x"])
@@ -50,7 +50,7 @@ def test_delegate_refuses_what_no_single_anchor_covers() -> None:
     assert state.delegate(KEYS["bob"], subject=DIDS["eve"], capabilities=[]) == ()
 
 
-def test_self_signing() -> None:
+def test_self_sign_option_selects_the_parent_tokens() -> None:
     anchor = token("org", "bob", "/a")
     state = bob(provide=[anchor])
 
@@ -69,7 +69,7 @@ def test_self_signing() -> None:
         state.delegate(KEYS["bob"], subject=DIDS["eve"], capabilities=["/a"], self_sign="only")
 
 
-def test_a_message_and_its_reply_between_strangers() -> None:
+def test_request_carries_the_delegation_for_its_reply() -> None:
     """B calls A on the organisation's word; A answers on the delegation that came with the request."""
     caller = bob(provide=[token("org", "bob", "/dms")])
     callee = CapabilityContext(DIDS["node"], require=[token("node", "org", "/dms")])
@@ -143,7 +143,7 @@ def test_a_message_has_no_more_tokens_than_its_receiver_reads(useful: str) -> No
     assert {item.action for item in TokenList.parse(blob).tokens if not item.chain} == {"invoke", "delegate"}
 
 
-def test_a_broadcast_has_no_more_tokens_than_its_hearers_read() -> None:
+def test_broadcast_tokens_fit_the_receivers_limit() -> None:
     sender = bob(provide=[token("org", "bob", "/broadcast", topics=["/t"]) for _ in range(40)])
     blob = sender.provide_broadcast(
         KEYS["bob"], own_id=DIDS["actor"], topic="/t", expires_ns=SOON, capabilities=["/broadcast"]
@@ -151,7 +151,7 @@ def test_a_broadcast_has_no_more_tokens_than_its_hearers_read() -> None:
     assert 2 < len(TokenList.parse(blob).tokens) < 40
 
 
-def test_nothing_to_provide() -> None:
+def test_providing_no_capabilities_is_rejected() -> None:
     asked = {"target_did": DIDS["node"], "own_id": DIDS["actor"], "target_id": DIDS["nodeid"]}
     with pytest.raises(TokenError, match="no capabilities"):
         bob().provide(KEYS["bob"], **asked, expires_ns=SOON, invoke=[])
@@ -163,7 +163,7 @@ def test_nothing_to_provide() -> None:
         )
 
 
-def test_the_key_must_be_the_contexts() -> None:
+def test_signing_key_must_belong_to_the_context() -> None:
     with pytest.raises(TokenError, match="bad context"):
         bob().revoke(KEYS["eve"], token("bob", "eve", "/x"))
     assert bob().revoke(KEYS["bob"], token("bob", "eve", "/x")).action == "revoke"

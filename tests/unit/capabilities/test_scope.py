@@ -19,14 +19,14 @@ SCOPE = st.builds(ApiTokenScope, PATHS, st.sampled_from(["", "one", "two"]), MOM
 
 
 @given(SCOPE, SCOPE, PATH)
-def test_a_token_made_with_a_token_lets_nothing_more_through(first, second, path):
+def test_derived_api_token_cannot_exceed_its_parent_scope(first, second, path):
     if not first.describe_excess(second.capabilities, second.deployment, second.until):
         assert not (first.describe_denial(path) and not second.describe_denial(path))
         assert first.until is None or (second.until is not None and second.until <= first.until)
         assert not first.deployment or first.deployment == second.deployment
 
 
-def test_a_token_for_a_deployment_makes_nothing_new_and_leaves_the_machine_alone():
+def test_deployment_scope_denies_creation_and_node_behaviors():
     scope = ApiTokenScope(deployment="d" * 64)
     assert not scope.is_unrestricted
     for path in ("/dms/node/deployment/new", "/dms/node/drain", "/dms/user/add", "/dms/token/new", "/dms/me"):
@@ -39,7 +39,7 @@ def test_a_token_for_a_deployment_makes_nothing_new_and_leaves_the_machine_alone
     assert ApiTokenScope(("/",)).is_unrestricted
 
 
-def test_what_is_listed_as_of_a_deployment_is_there():
+def test_every_deployment_scoped_path_has_a_behavior():
     paths = [entry.path for entry in REGISTRY]
     for listed in DEPLOYMENT_SCOPED_PATHS:
         assert any(path == listed or path.startswith(listed + "/") for path in paths), listed

@@ -25,7 +25,7 @@ JSON_VALUES: st.SearchStrategy[Any] = (
 )
 
 
-def test_the_order_and_the_omissions() -> None:
+def test_json_keeps_wire_order_and_omits_empty_optional_fields() -> None:
     bare = token("org", "unit", "/dms", nonce=bytes(12))
     assert (
         bare.signed_bytes()
@@ -56,7 +56,7 @@ def test_null_and_empty_capabilities_differ() -> None:
         verify_token(null, now_ns=NOW)
 
 
-def test_round_trip_of_a_chain() -> None:
+def test_chain_survives_a_round_trip() -> None:
     leaf = chain()
     again = Token.parse(json.loads(leaf.text()))
     assert again == leaf
@@ -65,7 +65,7 @@ def test_round_trip_of_a_chain() -> None:
     verify_token(again, now_ns=NOW)
 
 
-def test_token_lists() -> None:
+def test_token_list_survives_a_round_trip() -> None:
     both = TokenList((chain(), token("org", "bob", "/x")))
     assert TokenList.parse(both.encode()) == both
     assert json.loads(both.encode()) == both.document()
@@ -81,7 +81,7 @@ def test_token_lists() -> None:
 @pytest.mark.parametrize(
     "blob", [b"", b"[]", b"x", b'{"tok":{}}', b'{"tok":1}', b'{"tok":[1]}', b'{"tok":[{}]}']
 )
-def test_lists_that_are_none(blob: bytes) -> None:
+def test_malformed_token_list_is_rejected(blob: bytes) -> None:
     with pytest.raises(TokenError) as caught:
         TokenList.parse(blob)
     assert caught.value.code == "bad_token"
@@ -94,7 +94,7 @@ def test_the_list_is_bounded() -> None:
     TokenList.parse(b'{"tok":[]}' + b" " * (16_384 - 10))
 
 
-def test_salvage_keeps_the_good() -> None:
+def test_lenient_parsing_keeps_well_formed_tokens() -> None:
     good = token("org", "unit", "/dms")
     blob = f'{{"tok":[{good.text()},{{"ucan":{{}}}},7]}}'.encode()
     kept, faults = TokenList.parse_leniently(blob)
@@ -136,7 +136,7 @@ def test_salvage_keeps_the_good() -> None:
         ("sig", 5),
     ],
 )
-def test_what_is_refused_at_parse(member: str, value: object) -> None:
+def test_malformed_token_is_rejected(member: str, value: object) -> None:
     document = token("org", "unit", "/dms").document()
     document["dms"][member] = value
     with pytest.raises(TokenError) as caught:

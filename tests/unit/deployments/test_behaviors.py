@@ -144,7 +144,7 @@ def test_an_unknown_allocation_is_answered_with_the_known_ones(site: Site) -> No
     assert "here.one" in refused.value.hint
 
 
-def test_what_is_not_acted_on_is_said(site: Site) -> None:
+def test_ineffective_fields_are_reported(site: Site) -> None:
     tree = world.ensemble({"one": world.allocation(failure_recovery="one_for_one")})
     tree["allocations"]["one"]["resources"]["disk"]["vendor"] = "any"
     pk = site.ask(site.alice, "new", Ensemble=tree)["EnsembleID"]

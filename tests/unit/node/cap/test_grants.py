@@ -29,7 +29,7 @@ BEGAN = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 @given(st.timedeltas(timedelta(seconds=1), timedelta(days=20_000)), st.floats(0, 1.2))
-def test_soon_is_before_the_end_and_leaves_time(life: timedelta, share: float) -> None:
+def test_warning_period_is_last_quarter_and_at_most_14_days(life: timedelta, share: float) -> None:
     now, end = BEGAN + life * share, BEGAN + life
     soon = is_expiring_soon(BEGAN, end, now)
     assert soon is (now < end and end - now <= min(timedelta(days=14), life / 4))
@@ -61,7 +61,7 @@ def granted(here: House, days: float, age: float, *paths: str) -> Token:
     return Token.objects.get(pk=row.pk)
 
 
-def test_what_ends_soon_is_told_once_and_renewed_in_one_step(here: House) -> None:
+def test_expiring_grant_is_reported_once_and_can_be_renewed(here: House) -> None:
     old = granted(here, 100, 95)
     granted(here, 100, 10, "/public")
     assert [row.pk for row in grants.list_expiring_grants(timezone.now())] == [old.pk]
@@ -80,7 +80,7 @@ def test_what_ends_soon_is_told_once_and_renewed_in_one_step(here: House) -> Non
     assert grants.list_expiring_grants(timezone.now()) == []
 
 
-def test_what_is_handed_on_ends_with_what_it_rests_on_and_revoked_is_for_good(here: House) -> None:
+def test_renewal_cannot_outlive_parent_or_undo_revocation(here: House) -> None:
     services.grant_capabilities(here.node.identity, here.person.did, ["/dms/node"], timedelta(days=2))
     services.delegate_capabilities(here.person, EVE, ["/dms/node"], timedelta(days=1))
     row = Token.objects.get(subject=EVE)
@@ -96,7 +96,7 @@ def test_what_is_handed_on_ends_with_what_it_rests_on_and_revoked_is_for_good(he
     assert stranger.value.status in (403, 404)
 
 
-def test_tokens_of_roles_are_not_told(here: House) -> None:
+def test_role_tokens_get_no_expiry_warning(here: House) -> None:
     now = timezone.now()
     Token.objects.filter(subject=here.person.did).update(
         created_at=now - timedelta(days=100), expires_at=now + timedelta(days=1)
@@ -104,7 +104,7 @@ def test_tokens_of_roles_are_not_told(here: House) -> None:
     assert grants.list_expiring_grants(now) == []
 
 
-def test_keys_of_invitation_links_are_not_told(here: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invitation_tokens_get_no_expiry_warning(here: House, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
     invocation.invoke(identity=here.root, path="/dms/node/peers/invite", payload={}, source="rest")
     link = Token.objects.latest("pk")

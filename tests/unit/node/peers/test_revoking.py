@@ -81,7 +81,7 @@ def gossip(*tokens: Token, **more: Any) -> Envelope:
     return sender.message(None, REVOKE, payload, topic=REVOCATION, capabilities=may, **more)
 
 
-def test_own_ones_are_told_at_once_and_those_of_others_after_a_pause(here, woken):
+def test_own_revocations_are_gossiped_at_once_and_others_after_a_delay(here, woken):
     there = revoked_by(Other())
     accept_revocations([there])
     ((keys, pause_s),) = woken
@@ -95,7 +95,7 @@ def test_own_ones_are_told_at_once_and_those_of_others_after_a_pause(here, woken
         assert woken.pop() == ([mine.key], 0.0)
 
 
-def test_what_is_told_is_taken_in_by_who_hears_it(here, topic):
+def test_receiver_stores_gossiped_revocations(here, topic):
     tokens = [revoked_by(Other()) for _ in range(3)]
     accept_revocations(tokens)
     keys = [token.key for token in tokens]
@@ -106,7 +106,7 @@ def test_what_is_told_is_taken_in_by_who_hears_it(here, topic):
     assert topic.told[0].topic == REVOCATION
 
 
-def test_what_was_heard_there_is_not_told_again(here, topic):
+def test_revocation_received_by_gossip_is_not_republished(here, topic):
     token = revoked_by(Other())
     SiteCalls(lambda addresses: None).receive_gossip(gossip(token).to_json(), "12D3KooWx")
     assert Anchor.objects.filter(kind=Anchor.Kind.REVOKE, key=token.key).exists()
@@ -114,13 +114,13 @@ def test_what_was_heard_there_is_not_told_again(here, topic):
     assert topic.told == []
 
 
-def test_what_is_told_once_is_not_told_again(here, topic):
+def test_revocation_is_gossiped_only_once(here, topic):
     token = revoked_by(Other())
     accept_revocations([token])
     assert [revoking.gossip_revocations([token.key]) for _ in range(2)] == [1, 0]
 
 
-def test_what_came_from_a_stranger_is_neither_taken_in_nor_kept_from_others(here, topic):
+def test_gossip_from_unknown_site_is_not_stored_and_does_not_block_publishing(here, topic):
     token = revoked_by(Other())
     stranger = Sender().message(None, REVOKE, {"Token": TokenList((token,)).document()}, topic=REVOCATION)
     SiteCalls(lambda addresses: None).receive_gossip(stranger.to_json(), "12D3KooWx")
@@ -135,7 +135,7 @@ def judged(envelope: Envelope):
     )
 
 
-def test_a_forged_one_is_rejected_where_it_comes_in_and_goes_no_further(here):
+def test_gossip_validation_rejects_forged_revocation(here):
     good = revoked_by(Other())
     assert judged(gossip(good)).verdict is GossipVerdict.ACCEPT
     forged = replace(good, issuer=Other().did)
@@ -145,7 +145,7 @@ def test_a_forged_one_is_rejected_where_it_comes_in_and_goes_no_further(here):
     assert "not a revocation" in judged(gossip(grant)).message
 
 
-def test_more_than_fit_are_told_in_several(here, topic, monkeypatch):
+def test_large_batch_is_split_into_several_messages(here, topic, monkeypatch):
     monkeypatch.setattr(revoking, "BATCH_MAX", 2)
     tokens = [revoked_by(Other()) for _ in range(5)]
     accept_revocations(tokens)
@@ -154,7 +154,7 @@ def test_more_than_fit_are_told_in_several(here, topic, monkeypatch):
     assert sorted(topic.keys()) == sorted(token.key for token in tokens)
 
 
-def test_the_door_takes_what_verifies_and_nothing_else(here):
+def test_invalid_revocations_are_not_stored(here):
     other = Other()
     invocation.receive(gossip(replace(revoked_by(other), issuer=SUBJECT)).to_json())
     assert not Anchor.objects.filter(kind=Anchor.Kind.REVOKE).exists()
@@ -177,7 +177,7 @@ def bounds(monkeypatch, *, issuer: int, others: int) -> None:
     monkeypatch.setattr(revocations, "NUMBERS", numbers)
 
 
-def test_one_site_fills_no_more_than_its_share_and_keeps_no_other_out(here, monkeypatch):
+def test_revocation_limit_applies_per_sending_site(here, monkeypatch):
     """Keys that nobody knows cost nothing to make, so what they sign takes the share of who brings it."""
     bounds(monkeypatch, issuer=3, others=2)
     flooder, member = let_in(here), let_in(here)
@@ -190,13 +190,13 @@ def test_one_site_fills_no_more_than_its_share_and_keeps_no_other_out(here, monk
     assert Anchor.objects.filter(kind=Anchor.Kind.REVOKE).count() == 7
 
 
-def test_those_who_are_unknown_themselves_share_one_share(here, monkeypatch):
+def test_unknown_senders_share_one_limit(here, monkeypatch):
     bounds(monkeypatch, issuer=3, others=2)
     kept = [accept_revocations([revoked_by(Other())], by=Other().did) for _ in range(4)]
     assert kept == [1, 1, 0, 0]
 
 
-def test_what_this_site_has_revoked_itself_comes_back_without_bounds(here, monkeypatch):
+def test_own_revocations_are_exempt_from_limits(here, monkeypatch):
     bounds(monkeypatch, issuer=0, others=0)
     own = [revoked_by(Other(key=here.key)) for _ in range(3)]
     assert accept_revocations(own, by=Other().did) == 3

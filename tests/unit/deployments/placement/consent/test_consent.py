@@ -125,7 +125,7 @@ def test_accepting_a_site_ends_the_pause_once_and_keeps_the_bids(here: House, th
     assert [placed(deployment.pk).attempt for _ in range(2)] == [first.round + 1] * 2
 
 
-def test_a_bid_is_not_committed_after_its_site_was_taken_back(here: House, there: Provider) -> None:
+def test_bid_is_not_committed_after_consent_is_withdrawn(here: House, there: Provider) -> None:
     ask(here, "consent/accept", Site=there.other.did)
     key = ask(here, "new", Ensemble=tree())["EnsembleID"]
     deployment_advance(key)
@@ -155,7 +155,7 @@ def test_own_machines_only_asks_no_other_site(here: House, there: Provider, whos
     assert there.told == []
 
 
-def test_the_words_of_a_silent_site_do_not_pass_for_own_machines_only(here: House, there: Provider) -> None:
+def test_error_of_unresponsive_site_is_not_read_as_own_machines_only(here: House, there: Provider) -> None:
     deployment_advance(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
     rounds.record_unanswered_site(BidRequest.objects.get(), there.other.did, OWN_ONLY_MESSAGE)
     checks = {one["check"] for one in rounds.list_round_reasons(BidRequest.objects.get())}
@@ -176,7 +176,7 @@ def test_the_secret_of_a_team_keeps_work_on_own_machines(here: House) -> None:
     assert not resolve_allowed_sites(here.root, Machines.ANY, None, plain).own_only
 
 
-def test_an_update_that_fits_only_elsewhere_asks_and_does_not_slip(here: House, there: Provider) -> None:
+def test_update_that_fits_only_on_another_site_needs_consent(here: House, there: Provider) -> None:
     deployment = running_here(here)
     plan = ask(here, "update/plan", ID=deployment.pk, Ensemble=tree(8))
     assert (plan["Fits"], plan["Consent"]) == (False, question(there))
@@ -197,7 +197,7 @@ def test_apply_stores_own_machines_without_a_new_version(here: House, there: Pro
 
 
 @pytest.mark.parametrize("named", [True, False])
-def test_a_move_to_another_owner_asks(here: House, there: Provider, named: bool) -> None:
+def test_move_to_another_site_needs_consent(here: House, there: Provider, named: bool) -> None:
     deployment = running_here(here)
     with pytest.raises(Refusal) as refused:
         ask(here, "move", ID=deployment.pk, To=there.peer_id if named else "")
@@ -212,7 +212,7 @@ def test_a_standby_does_not_go_to_an_owner_who_is_not_accepted(here: House, ther
     assert list_sites_awaiting_consent(deployment) == question(there)
 
 
-def test_ended_work_does_not_return_to_a_site_that_was_taken_back(here: House, there: Provider) -> None:
+def test_restart_on_a_site_is_refused_after_consent_is_withdrawn(here: House, there: Provider) -> None:
     ask(here, "consent/accept", Site=there.other.did)
     deployment = placed(ask(here, "new", Ensemble=tree())["EnsembleID"])
     ask(here, "shutdown", ID=deployment.pk)
