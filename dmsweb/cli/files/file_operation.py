@@ -46,8 +46,8 @@ class RemoteFileOperation:
                 session,
                 session.call(EXEC, {"EnsembleID": deployment, "Command": [path], "Files": action})["Path"],
             )
-        except Refusal as refusal:
-            if refusal.code == "invalid_request" and "Files" in refusal.detail:
+        except SiteRefusal as refusal:
+            if refusal.rejects_unknown_field("Files"):
                 detail = "the site runs an earlier release, which cannot copy files"
                 hint = f"{DMS} exec {deployment} -- tar c {path} | tar x"
                 raise Refusal("older_release", detail, hint=hint) from None

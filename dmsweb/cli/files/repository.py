@@ -8,8 +8,8 @@ from typing import Any
 
 import click
 
-from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.repository import is_repository_address
+from dmsweb.cli.common.client import SiteRefusal
 from dmsweb.cli.common.session import Session
 
 # The site fetches for at most some minutes.
@@ -46,8 +46,8 @@ def fetch_repository_on_site(
     request = {"Address": address} | ({} if dockerfile is None else {"Dockerfile": dockerfile})
     try:
         response = session.call("/dms/node/deployment/files/git", request, timeout_s=FETCH_S)
-    except Refusal as refusal:
-        if dockerfile is None or refusal.code != "invalid_request" or "Dockerfile" not in refusal.detail:
+    except SiteRefusal as refusal:
+        if dockerfile is None or not refusal.rejects_unknown_field("Dockerfile"):
             raise
         session.output.log(
             f"warning: {address}: the site's release does not apply its .dockerignore; 0.3.0 does"
