@@ -1,7 +1,7 @@
-"""Gives room to the instances of a job. New ones need a bid, and ended ones what a bid would need now.
+"""Admits a job's instances at a provider. New ones need a bid; ended ones must pass the checks of a bid again.
 
-The ensemble of a message counts only for the instances that it creates. Each instance keeps that version, so a later
-message changes neither what it runs nor what it counts for.
+The ensemble in a message applies only to the instances that the message creates. Each instance keeps that version, so
+a later message changes neither what it runs nor how much quota it uses.
 """
 
 from __future__ import annotations
@@ -53,50 +53,50 @@ def admit_new_instances(
     now: datetime,
 ) -> Deployment:
     """Commit the new instances of one round, for which this site must have bid. Return the job, which may be new."""
-    nodes = (
-        {name: node.name for node in ensemble.nodes.values() for name in node.allocations} if ensemble else {}
-    )
+    nodes: dict[str, str] = {}
+    if ensemble is not None:
+        nodes = {name: node.name for node in ensemble.nodes.values() for name in node.allocations}
     if ensemble is None or not all(instance.name in nodes for instance in held):
         raise Refusal("invalid_request", "Ensemble does not have every allocation of Instances", status=400)
     if deployment is not None and deployment.delete_wanted:
         deployment.delete()
         deployment = None
-    bid_for = extract_allocations(ensemble, [instance.name for instance in held])
+    new_part = extract_allocations(ensemble, [instance.name for instance in held])
     chosen = bids.ChosenBids(
         message.ensemble_id, nonce, {nodes[instance.name]: instance.peer for instance in held}
     )
-    taken, request = bids.redeem_bids(invoker, chosen, bid_for, now)
-    providers = {name: bid.node for name, bid in taken.items()}
-    terms = {priced.ensemble_node: priced.terms for priced in to_priced_bids(taken.values())}
+    redeemed, request = bids.redeem_bids(invoker, chosen, new_part, now)
+    providers = {name: bid.node for name, bid in redeemed.items()}
+    terms = {priced.ensemble_node: priced.terms for priced in to_priced_bids(redeemed.values())}
     require_hosted_volumes(invoker, message.volumes)
-    lasts_s = parse_max_runtime_s(request.request)  # the ensemble does not say how long it lasts
-    change, staying, outgoing = verify_outdated_instances(request), [], []
+
+    lasts_s = parse_max_runtime_s(request.request)  # the ensemble does not include the runtime
+    change = verify_outdated_instances(request)
+    staying, outgoing = [], []
     if deployment is not None:
         _require_reportable(deployment, held)
         kept = list(_select_unretired_instances(deployment))
         staying = load_instance_ensembles(row for row in kept if row.pk not in change.outdated)
         outgoing = load_instance_ensembles(row for row in kept if row.pk in change.outdated)
         lasts_s = _find_announced_runtime_s(deployment) or lasts_s
-    demand = _sum_demand([*staying, bid_for], lasts_s)
+    demand = _sum_demand([*staying, new_part], lasts_s)
     predecessors = verify_predecessors(request, message.person)
     require_quota(invoker, demand, without=message.ensemble_id, predecessors=predecessors)
     if deployment is not None and outgoing:
-        # The job counts with the larger of both versions, so it cannot heap up instances by calling them outdated.
-        before = sum_resource_amounts(_sum_demand([*staying, *outgoing], None).parts)
-        demand = replace(
-            demand, parts=(compute_resource_maximum(before, sum_resource_amounts(demand.parts)),)
-        )
-        if (
-            compute_resource_excess(before, sum_resource_amounts(load_deployment_demand(deployment).parts))
-            != Resources()
-        ):
+        # Count the larger of both versions, so that a job cannot evade its quota by declaring instances outdated.
+        old_total = sum_resource_amounts(_sum_demand([*staying, *outgoing], None).parts)
+        new_total = sum_resource_amounts(demand.parts)
+        demand = replace(demand, parts=(compute_resource_maximum(old_total, new_total),))
+        admitted_total = sum_resource_amounts(load_deployment_demand(deployment).parts)
+        if compute_resource_excess(old_total, admitted_total) != Resources():
             require_quota(invoker, demand, without=message.ensemble_id, predecessors=predecessors)
     # All bids of a round are under the same contract.
     if did := next(iter(terms.values())).contract:
-        parts = [to_ledger_resources(spec.resources) for spec in bid_for.allocations.values()]
+        parts = [to_ledger_resources(spec.resources) for spec in new_part.allocations.values()]
         require_contract_coverage(
             did, parts, Predecessors(frozenset(predecessors), outdated=change.outdated), now
         )
+
     if deployment is None:
         deployment = _create_job(invoker, message, ensemble, next(iter(providers.values())), now)
     else:
@@ -105,8 +105,8 @@ def admit_new_instances(
     deployment.attempt, deployment.predecessors = held[0].round, predecessors
     deployment.demand, deployment.only_tasks = demand.document(), ensemble.only_tasks
     deployment.save(update_fields=["attempt", "predecessors", "demand", "only_tasks"])
-    # The levels of `depends_on` also count the allocations that run already.
-    placed = replace(ensemble, nodes=bid_for.nodes)
+    # Keep all allocations in the ensemble, because start levels also depend on those that already run.
+    placed = replace(ensemble, nodes=new_part.nodes)
     attempts = {instance.name: instance.attempts for instance in held}
     commit_placement(
         deployment,
@@ -132,7 +132,7 @@ def admit_new_instances(
 def readmit_ended_instances(
     invoker: Identity, deployment: Deployment, message: PartHeader, rows: Sequence[Allocation], now: datetime
 ) -> None:
-    """Give ended instances room and their next attempts. Raise Refusal if this site would not bid for them now."""
+    """Commit capacity for ended instances and restart them. Raise Refusal if this site would not bid for them now."""
     bids.require_would_bid(invoker, deployment, rows)
     require_hosted_volumes(invoker, message.volumes)
     require_quota(invoker, load_deployment_demand(deployment), without=deployment.pk)
@@ -142,20 +142,20 @@ def readmit_ended_instances(
 
 
 def continue_job(deployment: Deployment, message: PartHeader, now: datetime) -> None:
-    """Let a job take more work: open it again if it has ended, and refuse for a moment if it is ending."""
+    """Prepare a job for more work. Reopen it if it has ended; raise a temporary Refusal while it is stopping."""
     if deployment.completed_at is not None:
         reopen_deployment(deployment, _clamp_deadline(message, now))
         Job.objects.filter(pk=deployment.pk).update(lapsed=False, confirmed_at=now)
     elif deployment.stopping:
         raise jobs.build_job_ending_refusal(message.epoch)
-    elif not _find_announced_runtime_s(deployment):  # that time counts from the deadline
+    elif not _find_announced_runtime_s(deployment):  # an announced runtime counts from the deadline
         deployment.deadline_at = _clamp_deadline(message, now)
     deployment.person = deployment.person or message.person
     deployment.save(update_fields=["deadline_at", "person"])
 
 
 def require_lenders_retired(rows: Sequence[Allocation]) -> None:
-    """Raise Refusal if instances are to run in room that they have borrowed from others which are not retired."""
+    """Raise Refusal if instances would run on capacity borrowed from instances that are not retired yet."""
     lenders = list_lender_allocation_ids([row.pk for row in rows if row.in_way])
     if lender := Allocation.objects.filter(pk__in=lenders).exclude(desired=Desired.RETIRE).first():
         detail = f"{lender.instance_name} still holds the room of an instance that is to run"
@@ -163,24 +163,22 @@ def require_lenders_retired(rows: Sequence[Allocation]) -> None:
 
 
 def recompute_job_demand(deployment: Deployment) -> None:
-    """Let a job count for its site's quota with the instances that are not retired, and with no more than before."""
+    """Recompute a job's quota usage from its unretired instances. The usage never grows here."""
     demand = _sum_demand(
         load_instance_ensembles(_select_unretired_instances(deployment)), deployment.demand.get(LASTS)
     )
     remaining = sum_resource_amounts(demand.parts)
-    # In the middle of an update, it has instances of two versions.
-    if (
-        double_counted := compute_resource_excess(
-            remaining, sum_resource_amounts(load_deployment_demand(deployment).parts)
-        )
-    ) != Resources():
+    admitted = sum_resource_amounts(load_deployment_demand(deployment).parts)
+    # During an update, the job has instances of two versions.
+    double_counted = compute_resource_excess(remaining, admitted)
+    if double_counted != Resources():
         demand = replace(demand, parts=(compute_resource_excess(remaining, double_counted),))
     deployment.demand = demand.document()
     deployment.save(update_fields=["demand"])
 
 
 def _find_announced_runtime_s(deployment: Deployment) -> float | None:
-    """Return after which time an unfinished job must have ended. It may have passed the queue for that."""
+    """Return the maximum runtime that an unfinished job announced, which may have let it skip the queue."""
     return deployment.demand.get(LASTS) if deployment.completed_at is None else None
 
 
@@ -200,7 +198,7 @@ def _sum_demand(ensembles: Iterable[Ensemble], lasts_s: float | None) -> Demand:
 
 
 def _require_reportable(deployment: Deployment, held: Sequence[WantedInstance]) -> None:
-    """Raise Refusal unless a report can list the new instances, and tell them from the others."""
+    """Raise Refusal unless the new instances fit into a report, and their round is not in use yet."""
     if deployment.instances.filter(round=held[0].round).exists():
         detail = f"round {held[0].round} has placed its instances here already"
         raise Refusal("no_bid", detail, status=409, hint="ask for bids again")
@@ -231,7 +229,7 @@ def _create_job(
 
 
 def _clamp_deadline(message: PartHeader, now: datetime) -> datetime:
-    """Return the deadline of a message, at most as late as this site's own people may ask for: it holds room."""
+    """Return the message's deadline, capped like that of local users, because a job holds capacity until then."""
     if message.deadline is None:
         return now + timedelta(seconds=NUMBERS.deployment_deadline_s)
     return min(max(message.deadline, now), now + timedelta(seconds=NUMBERS.deployment_deadline_max_s))

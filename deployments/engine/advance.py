@@ -40,33 +40,37 @@ from node.wake import enqueue_on_commit
 
 @with_log_id("deployment")
 def deployment_advance(deployment_id: str, *, has_room: bool = False) -> str:
-    """Take all steps that are possible now; return the new status, empty if the deployment does not exist.
+    """Take all steps that are possible now; return the new status, or "" if the deployment does not exist.
 
-    `has_room`: a node of this site has room for it now, so it asks for bids without waiting for its next round.
+    `has_room` means that capacity was just freed for it, so it requests bids without waiting for its next round.
     """
     return advance_deployments([deployment_id], has_room=has_room).get(deployment_id, "")
 
 
 def advance_deployments(deployment_ids: Collection[str], *, has_room: bool = False) -> dict[str, str]:
-    """Advance deployments together, and return their statuses. They get their room in the order of submission."""
+    """Advance deployments as a batch, and return their statuses. They get capacity in the order of submission."""
     rows = Deployment.objects.filter(pk__in=deployment_ids).order_by()
-    statuses, placing, plain, successors = dict[str, str](), list[str](), list[str](), list[str]()
+    statuses: dict[str, str] = {}
+    placing: list[str] = []
+    not_placing: list[str] = []
+    successors: list[str] = []
     for key, status, site, update, predecessors in rows.values_list(
         "pk", "status", "site", "update", "predecessors"
     ):
         if predecessors and len(deployment_ids) > 1:
             successors.append(key)
+        elif status in states.PLACING and not site and not update:
+            placing.append(key)
         else:
-            (placing if status in states.PLACING and not site and not update else plain).append(key)
-    if plain:
+            not_placing.append(key)
+    if not_placing:
         with transaction.atomic():
-            runs = _step_until_idle(
-                [ReconcileRun(row, Bidder(row), RoundPending()) for row in _lock_deployments(plain)]
-            )
+            locked = _lock_deployments(not_placing)
+            runs = _step_until_idle([ReconcileRun(row, Bidder(row), RoundPending()) for row in locked])
         statuses |= {run.deployment.pk: run.deployment.status for run in runs}
         placing += [run.deployment.pk for run in runs if run.needs_bids]
     if placing:
-        # Measuring the machine may take a second, and with SQLite a transaction makes all writers wait.
+        # Measure before the transaction: it may take a second, and with SQLite a transaction blocks all writers.
         usage = OUTSIDE.probe.usage() if OUTSIDE.probe is not None else None
         with transaction.atomic():
             locked = _lock_deployments(placing, to_place=True)
@@ -74,12 +78,14 @@ def advance_deployments(deployment_ids: Collection[str], *, has_room: bool = Fal
                 [ReconcileRun(row, Bidder(row, usage, has_capacity=has_room), None) for row in locked]
             )
         statuses |= {run.deployment.pk: run.deployment.status for run in runs}
-    # These lock their predecessors, too. With other deployments in their hand, that could deadlock.
-    return statuses | {key: deployment_advance(key, has_room=has_room) for key in successors}
+    # A successor also locks its predecessors. That could deadlock while the batch is locked, so each runs alone.
+    for key in successors:
+        statuses[key] = deployment_advance(key, has_room=has_room)
+    return statuses
 
 
 def lock_deployment(deployment_id: str, *, to_place: bool = False) -> Deployment | None:
-    """Return a deployment, locked until the transaction ends. Everybody locks it before its other rows."""
+    """Return a deployment, locked until the transaction ends. To avoid deadlocks, lock it before its related rows."""
     return next(iter(_lock_deployments([deployment_id], to_place=to_place)), None)
 
 
@@ -93,17 +99,18 @@ def _lock_deployments(deployment_ids: Collection[str], *, to_place: bool = False
 
 
 def advance_without_bids(deployment: Deployment) -> None:
-    """Take the steps that follow from a wish, in the transaction that has written it. A worker asks for bids.
+    """Act on a new desired state in the transaction that wrote it, and leave any bidding to a worker.
 
-    Raise Refusal if a node has no room for what is to start again.
+    Raise Refusal if a node has no capacity for an instance that should start again.
     """
-    if _step_until_idle([ReconcileRun(deployment, Bidder(deployment), RoundPending())])[0].needs_bids:
+    [run] = _step_until_idle([ReconcileRun(deployment, Bidder(deployment), RoundPending())])
+    if run.needs_bids:
         enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
 
 
 @dataclass(eq=False)
 class ReconcileRun:
-    """The steps of one locked deployment. `bidding` is what they know of its bids; Waiting: they ask for none."""
+    """The state of the loop for one locked deployment. While `bidding` is RoundPending, it requests no bids."""
 
     deployment: Deployment
     bidder: Bidder
@@ -111,73 +118,87 @@ class ReconcileRun:
     plan: StepPlan = field(init=False)
     network: SubnetOutcome = field(default_factory=SubnetOutcome)
     steps: int = 0
-    at_rest: bool = False
+    idle: bool = False
 
     @property
     def needs_bids(self) -> bool:
-        """Whether it lacks a place after its last plan."""
+        """Whether an allocation or a standby still has to be placed after the last plan."""
         facts = self.plan.expected
         placing = facts.status in states.PLACING and facts.job is None
-        return (placing and (facts.update is None or bool(facts.missing))) or bool(
-            count_missing_standbys(facts)
-        )
+        if placing and (facts.update is None or facts.missing):
+            return True
+        return bool(count_missing_standbys(facts))
 
     @property
     def may_commit_late(self) -> bool:
-        """Whether the steps that begin with its plan may commit after they have released or committed other lines."""
+        """Whether the coming steps may commit resources after they have already changed other ledger rows."""
         local = [instance for instance in self.plan.facts.instances if not instance.site]
-        bids = (self.plan.expected.missing or self.plan.placement_action) and self.bidding != RoundPending()
-        return bool(local and bids) or any(instance.phase is Phase.RESUMING for instance in local)
+        if any(instance.phase is Phase.RESUMING for instance in local):
+            return True
+        needs_placement = self.plan.expected.missing or self.plan.placement_action
+        return bool(local and needs_placement) and self.bidding != RoundPending()
 
     def plan_next_step(self, facts: DeploymentFacts, now: datetime) -> None:
-        """Make its next plan."""
-        awaited = self.network.awaited
-        self.plan = reconcile(replace(facts, unlinked=awaited) if awaited else facts, now)
-        self.at_rest = self.plan.empty
+        """Compute the next plan from these facts and the state of the private network."""
+        if self.network.awaited:
+            facts = replace(facts, unlinked=self.network.awaited)
+        self.plan = reconcile(facts, now)
+        self.idle = self.plan.empty
 
     def finish_step(self, now: datetime) -> None:
-        """Ask for the bids of its applied plan, or commit them. Then find out whether another step may follow."""
-        plan, self.steps = self.plan, self.steps + 1
+        """Request or commit the bids of the applied plan, then decide whether another step is needed."""
+        plan = self.plan
+        self.steps += 1
         if any(isinstance(action, Enqueue) for action in plan.actions) and not plan.placement_action:
             self.bidding = RoundPending()
-        else:
-            self.bidding = self.bidder.apply_placement_action(plan, now) or (
-                RoundPending() if self.bidding == RoundPending() else None
-            )
-        # Unless bids, another version or a move have brought news, the plan knows the next facts.
-        facts_changed = (plan.placement_action and self.bidding != RoundPending()) or any(
+        elif outcome := self.bidder.apply_placement_action(plan, now):
+            self.bidding = outcome
+        elif self.bidding != RoundPending():
+            self.bidding = None
+
+        # The plan predicts the next facts, which saves a query. It cannot predict bids, a rollback or a move.
+        bids_changed = plan.placement_action is not None and self.bidding != RoundPending()
+        update_changed = any(
             isinstance(action, RollBack | StartMove | CopyVolumes) for action in plan.actions
         )
-        foreseen = not facts_changed and reconcile(replace(plan.expected, bidding=self.bidding), now).empty
-        self.at_rest = foreseen or self.steps == STEPS_MAX
+        if self.steps == STEPS_MAX:
+            self.idle = True
+        elif bids_changed or update_changed:
+            self.idle = False
+        else:
+            self.idle = reconcile(replace(plan.expected, bidding=self.bidding), now).empty
 
     def close(self, now: datetime) -> None:
-        """Let the network follow the last plan. Mark a deployment that the sweeps must not leave alone."""
+        """Sync the private network with the last plan, and record whether the sweeps must revisit the deployment."""
         deployment = self.deployment
         if not self.plan.empty and deployment.has_subnet:
             self.network = sync_private_network(deployment, self.plan.expected, now)
-        if deployment.unreconciled != (
-            seeking := bool(count_missing_standbys(self.plan.expected)) or self.network.timed
-        ):
-            deployment.unreconciled = seeking
-            Deployment.objects.filter(pk=deployment.pk).update(unreconciled=seeking)
+        needs_sweep = bool(count_missing_standbys(self.plan.expected)) or self.network.timed
+        if deployment.unreconciled != needs_sweep:
+            deployment.unreconciled = needs_sweep
+            Deployment.objects.filter(pk=deployment.pk).update(unreconciled=needs_sweep)
 
 
 def _step_until_idle(runs: Sequence[ReconcileRun]) -> Sequence[ReconcileRun]:
-    """Take steps until all deployments have to wait. Each round reads the rows of all at once, and writes them so."""
+    """Take steps until all deployments have to wait. Each iteration reads and writes their rows in bulk."""
     pending = sorted(runs, key=lambda run: run.deployment.created_at)
-    _observe_and_plan(pending, now := timezone.now())
-    shared = len(runs) > 1 and any(run.bidding != RoundPending() or run.may_commit_late for run in runs)
-    if shared or any(run.may_commit_late and not run.at_rest for run in runs):
+    now = timezone.now()
+    _observe_and_plan(pending, now)
+    batch_may_commit = len(runs) > 1 and any(
+        run.bidding != RoundPending() or run.may_commit_late for run in runs
+    )
+    if batch_may_commit or any(run.may_commit_late and not run.idle for run in runs):
+        # Lock up front. Waiting for a ledger later, while holding rows that its holder needs, would deadlock.
         lock_for_commits([run.deployment for run in runs])
-    # With the ledgers in its hand, a batch may rely on what it has read.
-    with cache_reads() if shared else nullcontext():
-        while pending := [run for run in pending if not run.at_rest]:
+    # Such a batch holds the ledger locks, so it may cache its reads.
+    with cache_reads() if batch_may_commit else nullcontext():
+        while pending := [run for run in pending if not run.idle]:
             with batch_timeline_events():
                 _apply_step([run for run in pending if not run.plan.placement_action], now)
                 for run in [run for run in pending if run.plan.placement_action]:
                     _step_until_placed(run, now)
-            _observe_and_plan([run for run in pending if not run.at_rest], now := timezone.now())
+            now = timezone.now()
+            _observe_and_plan([run for run in pending if not run.idle], now)
     for run in runs:
         run.close(now)
     return runs
@@ -197,15 +218,17 @@ def _apply_step(runs: Sequence[ReconcileRun], now: datetime) -> None:
 
 
 def _step_until_placed(run: ReconcileRun, now: datetime) -> None:
-    """Take the steps of one deployment until it has its room or waits for it. The bids of the next one count that."""
-    while not run.at_rest:
+    """Take the steps of one deployment until it is placed or has to wait.
+
+    Deployments are placed one at a time, so that the bids for the next one account for what this one committed.
+    """
+    while not run.idle:
         _apply_step([run], now)
-        if run.at_rest or run.bidding in (None, RoundPending()):
+        if run.idle or run.bidding in (None, RoundPending()):
             return
         now = timezone.now()
-        if (
-            isinstance(run.bidding, RoundWon) and len(run.plan.actions) == 1
-        ):  # bids change no instance and no part
+        if isinstance(run.bidding, RoundWon) and len(run.plan.actions) == 1:
+            # A bid request changes no instance and no part, so the facts need not be reloaded.
             run.plan_next_step(
                 replace(run.plan.expected, bidding=run.bidding, round=run.deployment.attempt), now
             )

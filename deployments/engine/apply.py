@@ -1,4 +1,4 @@
-"""Writes a plan to the rows, and wakes the workers for what has to happen outside. It decides nothing."""
+"""Writes plans to the database, and wakes the workers that act on them. It makes no decisions."""
 
 from __future__ import annotations
 
@@ -60,15 +60,16 @@ REMOTE_CAPACITY_TASK = "workers.tasks.orchestrate.room_elsewhere"
 
 
 def apply_plans(plans: Mapping[Deployment, StepPlan], now: datetime) -> None:
-    """Carry out the plans of locked deployments, but for their bids. Each plan keeps the order of its actions."""
+    """Apply the plans of locked deployments, except for placement actions, which `Bidder` applies."""
     queues = [
         [(deployment, action) for action in plan.actions if not isinstance(action, actions.PlacementAction)]
         for deployment, plan in plans.items()
     ]
-    for column in zip_longest(*queues):
-        due = list(filter(None, column))
-        _apply_launch_actions(due)
-        for deployment, action in due:
+    # Take the next action of every plan together. Writes are batched, and each plan keeps its own order.
+    for next_actions in zip_longest(*queues):
+        batch = [pair for pair in next_actions if pair is not None]
+        _apply_launch_actions(batch)
+        for deployment, action in batch:
             _apply_action(deployment, plans[deployment].facts, action, now)
     for deployment, plan in plans.items():
         if isinstance(plan.placement_action, actions.Commit):
@@ -81,30 +82,36 @@ def apply_plans(plans: Mapping[Deployment, StepPlan], now: datetime) -> None:
         broadcast_deployment_change(
             deployment, {instance.machine.id for instance in plan.facts.live if not instance.site}
         )
-    ended = ((deployment.pk, plan.expected) for deployment, plan in plans.items() if plan.expected.ended)
-    wake_nodes(
-        (
-            (instance.machine.id, key)
-            for key, facts in ended
-            for instance in facts.instances
-            if not instance.site
-        ),
-        CLEAN_UP_TASK,
-    )
+    cleanups = [
+        (instance.machine.id, deployment.pk)
+        for deployment, plan in plans.items()
+        if plan.expected.ended
+        for instance in plan.expected.instances
+        if not instance.site
+    ]
+    wake_nodes(cleanups, CLEAN_UP_TASK)
 
 
-def _apply_launch_actions(due: Sequence[tuple[Deployment, Action]]) -> None:
-    """Write the two actions of every launch for all deployments at once."""
-    if serving := [key for _, action in due if _is_first_to_serve(action) for key in action.keys]:
+def _apply_launch_actions(batch: Sequence[tuple[Deployment, Action]]) -> None:
+    """Write SwitchOver and Start in bulk, because every launch has these two actions."""
+    serving: list[str] = []
+    starting: list[Allocation] = []
+    for deployment, action in batch:
+        if _is_first_to_serve(action):
+            serving.extend(action.keys)
+        elif isinstance(action, actions.Start):
+            starting.extend(
+                Allocation(
+                    pk=instance.key,
+                    deployment=deployment,
+                    attempt=instance.attempt,
+                    node_id=instance.machine.id,
+                )
+                for instance in action.instances
+            )
+    if serving:
         instances.mark_serving(Allocation.objects.filter(pk__in=serving))
-    if starting := [
-        Allocation(
-            pk=instance.key, deployment=deployment, attempt=instance.attempt, node_id=instance.machine.id
-        )
-        for deployment, action in due
-        if isinstance(action, actions.Start)
-        for instance in action.instances
-    ]:
+    if starting:
         request_first_attempts(starting)
 
 
@@ -126,8 +133,9 @@ def _apply_action(deployment: Deployment, facts: DeploymentFacts, action: Action
         case actions.ReleasePart():
             release_part(deployment, action.site, now)
         case actions.Enqueue():
-            queue.enqueue_deployment(deployment, list(action.lines), max_wait_s=action.most_s)
+            queue.enqueue_deployment(deployment, list(action.lines), max_wait_s=action.max_wait_s)
         case actions.Explain() if not facts.launching and action.reason not in facts.reason:
+            # Every failed round repeats its explanation. Log only text that the status does not show already.
             record_timeline_event(deployment, EventKind.RECOVERY, action.reason)
         case actions.UpdateAction():
             active_update.set_update_state(deployment, action, now)
@@ -159,7 +167,7 @@ def _apply_action(deployment: Deployment, facts: DeploymentFacts, action: Action
 def _suspend(deployment: Deployment, reason: str, now: datetime) -> None:
     _save_fields(deployment, desired=Desired.STOP)
     if deployment.site and deployment.instances.filter(PAUSED_INSTANCE).exists():
-        _save_fields(deployment, asleep_at=now)  # so that no pruning takes the job
+        _save_fields(deployment, asleep_at=now)  # protects the job from pruning
     record_timeline_event(deployment, EventKind.SHUTDOWN, reason)
 
 
@@ -173,10 +181,8 @@ def _apply_recovery_action(
         adopt_restored_volumes(deployment, action.recovery, now)
     else:
         abandon_recovery(deployment, action.recovery)
-    _save_fields(
-        deployment,
-        deadline_at=max(deployment.deadline_at, predict_facts_after(facts, action, now).deadline_at),
-    )
+    after = predict_facts_after(facts, action, now)
+    _save_fields(deployment, deadline_at=max(deployment.deadline_at, after.deadline_at))
     deployment.updates.filter(pk=deployment.update_id or 0).update(changed_at=now)
 
 
@@ -184,11 +190,8 @@ def _apply_instance_action(
     deployment: Deployment, facts: DeploymentFacts, action: actions.InstanceAction, now: datetime
 ) -> None:
     rows = Allocation.objects.filter(pk__in=action.keys)
-    if held := [
-        instance
-        for instance in action.instances
-        if instance.desired is Desired.HOLD and derive_desired_state(action) in states.WANTED
-    ]:
+    held = [instance for instance in action.instances if instance.desired is Desired.HOLD]
+    if held and derive_desired_state(action) in states.WANTED:
         record_timeline_event(
             deployment, EventKind.COMMIT, f"committed {format_count(len(held), 'allocation')}"
         )
@@ -232,7 +235,7 @@ def _apply_instance_action(
             request_instances_stop(rows, Desired.STOP, action.reason)
         case actions.Retire():
             kind = EventKind.UPDATE if deployment.update_id else EventKind.RECOVERY
-            subject = "the standby of " * action.instances[0].spare + action.subject
+            subject = f"the standby of {action.subject}" if action.instances[0].spare else action.subject
             text = f"{action.reason}: stopping {subject}"[:1000]
             record_timeline_event(deployment, kind, text, news=choose_displacement_news(action.instances))
             if lost_files := describe_lost_files(facts, action):
@@ -245,20 +248,21 @@ def _apply_instance_action(
             rows.delete()
         case actions.LiftLease():
             rows.update(leased=False)
-    if sites := {instance.site for instance in action.instances} - {""}:
+    if sites := {instance.site for instance in action.instances if instance.site}:
+        # Lifting a lease needs no new confirmation, so the instances keep their generation.
         changed_rows = None if isinstance(action, actions.LiftLease) else rows
         push_desired_to_parts(deployment, sites, derive_desired_state(action), now, changed_rows)
 
 
 def _stop_predecessors(deployment: Deployment, facts: DeploymentFacts, reason: str, now: datetime) -> None:
     running = {predecessor.id: predecessor for predecessor in facts.predecessors if not predecessor.stopping}
-    # A predecessor may be a successor too, and lock the older ones. So everybody locks the newest first.
+    # A predecessor may itself be locking older ones. Always locking the newest first avoids a deadlock.
     rows = Deployment.objects.select_for_update(no_key=True).filter(pk__in=running).order_by(*LOCK_ORDER)
     for old in list(rows):
         request_deployment_stop(
             old, f"replaced by a new deployment of {deployment.owner}", actor=deployment.owner.did
         )
-        # Its containers go, or each version would leave its own on the disk. `start` gives it new ones.
+        # Remove its containers, or every version would leave a set on disk. `start` creates new ones.
         instances.request_stop(
             old, old.instances.all(), Desired.RETIRE, f"replaced by {deployment.pk[:8]}", now
         )
@@ -266,10 +270,10 @@ def _stop_predecessors(deployment: Deployment, facts: DeploymentFacts, reason: s
         record_timeline_event(
             deployment, EventKind.NOTICE, f"stopping {running[old.pk]}: {reason}", stopped=old.pk
         )
-        if old.completed_at:  # it has slept, so no end of it will wake its successor
+        if old.completed_at:  # it was asleep, so it will not end again and wake its successor
             enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
     transfer_hook(deployment, running)
-    # A deadline must not end it between the stop of the former version and its own start.
+    # Extend the deadline, so that it cannot expire between the predecessor's stop and this deployment's start.
     _save_fields(
         deployment,
         deadline_at=max(deployment.deadline_at, now + timedelta(seconds=NUMBERS.commit_lifetime_s / 2)),
@@ -277,7 +281,7 @@ def _stop_predecessors(deployment: Deployment, facts: DeploymentFacts, reason: s
 
 
 def _complete_succession(deployment: Deployment, now: datetime) -> None:
-    """Forget the predecessors, which have ended: one that is started again is in nobody's way."""
+    """Unlink the ended predecessors, so that starting one of them again does not block this deployment."""
     _save_fields(deployment, predecessors=[])
     if not deployment.site:
         transfer_publications(
@@ -286,7 +290,7 @@ def _complete_succession(deployment: Deployment, now: datetime) -> None:
 
 
 def _record_status_change(deployment: Deployment, plan: StepPlan, now: datetime) -> dict[str, object]:
-    """Return the fields of a deployment's status after a plan, and put a change on its timeline."""
+    """Record a status change on the timeline, and return the field values that the caller has to save."""
     before, after = plan.facts, plan.expected
     if deployment.predecessors and not before.predecessors and before.desired is Desired.RUN:
         _complete_succession(deployment, now)
@@ -301,9 +305,9 @@ def _record_status_change(deployment: Deployment, plan: StepPlan, now: datetime)
         values["waits_for_machine"] = after.waits_for_machine or None
     if after.status is not before.status:
         values |= {"status": after.status.value, "updated_at": now}
-        data = {"from": before.status.value, "to": after.status.value} | (
-            {"reason": after.reason} if after.reason else {}
-        )
+        data = {"from": before.status.value, "to": after.status.value}
+        if after.reason:
+            data["reason"] = after.reason
         news = News.END if after.ended else None
         record_timeline_event(deployment, EventKind.STATUS, plan.news, news=news, **data)  # type: ignore[arg-type]
         with bind_log_ids(deployment=deployment.pk):
@@ -313,7 +317,8 @@ def _record_status_change(deployment: Deployment, plan: StepPlan, now: datetime)
         add_span_event("status", status=after.status.value)
     if after.ended:
         unconfirmed = any(instance.cause == Cause.UNCONFIRMED for instance in after.instances)
-        stopped, ran = after.desired is Desired.STOP, after.running_at is not None or after.asleep
+        stopped = after.desired is Desired.STOP
+        ran = after.running_at is not None or after.asleep
         values["outcome"] = derive_outcome(after.status, stopped=stopped, ran=ran, unconfirmed=unconfirmed)
         values["completed_at"] = now
     return values
@@ -346,16 +351,17 @@ def _save_fields(deployment: Deployment, **values: object) -> None:
     _save_changed_fields({deployment: values})
 
 
-def _save_changed_fields(wanted: Mapping[Deployment, Mapping[str, object]]) -> None:
-    """Store the values that differ, in the rows and in the objects. Rows with the same change share a statement."""
-    changes = {
-        deployment: {name: value for name, value in values.items() if getattr(deployment, name) != value}
-        for deployment, values in wanted.items()
-    }
-    while changes := {deployment: change for deployment, change in changes.items() if change}:
+def _save_changed_fields(new_values: Mapping[Deployment, Mapping[str, object]]) -> None:
+    """Write changed values to the database and the model objects. Identical changes share one UPDATE."""
+    changes: dict[Deployment, dict[str, object]] = {}
+    for deployment, values in new_values.items():
+        change = {name: value for name, value in values.items() if getattr(deployment, name) != value}
+        if change:
+            changes[deployment] = change
+    while changes:
         change = next(iter(changes.values()))
-        alike = [deployment for deployment, other in changes.items() if other == change]
-        Deployment.objects.filter(pk__in=[deployment.pk for deployment in alike]).update(**change)
-        for deployment in alike:
+        batch = [deployment for deployment, other in changes.items() if other == change]
+        Deployment.objects.filter(pk__in=[deployment.pk for deployment in batch]).update(**change)
+        for deployment in batch:
             for name, value in changes.pop(deployment).items():
                 setattr(deployment, name, value)

@@ -1,4 +1,4 @@
-"""Carries out the two actions that find a place: a bidding round, and the commit of its winners."""
+"""Applies the two placement actions: running a bidding round, and committing its winning bids."""
 
 from __future__ import annotations
 
@@ -72,17 +72,17 @@ PREPARE_NETWORK_TASK = "workers.tasks.execute.prepare"
 
 
 def build_machine_facts(node: Node) -> MachineFacts:
-    """Return a node that bids as the engine sees it."""
+    """Return the facts of a bidding node."""
     return MachineFacts(id=node.pk, name=node.name, site=node.site)
 
 
 def build_won_round(providers: Mapping[str, Node]) -> RoundWon:
-    """Return the end of a round in which each ensemble node got its node."""
+    """Return the outcome of a round that found a provider for each ensemble node."""
     return RoundWon({name: build_machine_facts(node) for name, node in providers.items()})
 
 
 def pin_to_machines(ensemble: Ensemble, names: Sequence[str], homes: Mapping[str, MachineFacts]) -> Ensemble:
-    """Return the ensemble for the bids for these allocations, whose ensemble nodes may have their machines."""
+    """Narrow the ensemble to these allocations, and pin the ensemble nodes in `homes` to their machines."""
     nodes = Node.known.in_bulk([machine.id for machine in homes.values()])
     return narrow_ensemble_nodes(
         ensemble, names, {name: nodes[machine.id].peer_id for name, machine in homes.items()}
@@ -90,7 +90,7 @@ def pin_to_machines(ensemble: Ensemble, names: Sequence[str], homes: Mapping[str
 
 
 def compute_instance_change(facts: DeploymentFacts) -> OutdatedInstances:
-    """Return which instances give way to new ones. What an update holds back stays."""
+    """Return the instances that new ones will replace, except those that an update holds back."""
     outgoing = (
         instance.key
         for instance in facts.primaries.live
@@ -100,7 +100,7 @@ def compute_instance_change(facts: DeploymentFacts) -> OutdatedInstances:
 
 
 def is_already_admitted(facts: DeploymentFacts) -> bool:
-    """Say whether a commit finds machines for what has been admitted, as after a loss or the notice of their owners."""
+    """Return whether a commit only relocates work that was already admitted, e.g. after a loss or an eviction."""
     if facts.launching:
         return False
     update = facts.update
@@ -108,12 +108,11 @@ def is_already_admitted(facts: DeploymentFacts) -> bool:
         return True
     if any(_has_lost_machine(instance) for instance in facts.current.values()):
         return True
-    # The quota counted the abandoned version. What a smaller one has freed may be in use by now.
-    return (
-        update.back
-        and compute_resource_excess(_sum_resources(facts.version), _sum_resources(update.other))
-        == Resources()
-    )
+    if not update.back:
+        return False
+    # The quota counted the abandoned version. If that was smaller, the difference may be in use by now.
+    growth = compute_resource_excess(_sum_resources(facts.version), _sum_resources(update.other))
+    return growth == Resources()
 
 
 def _has_lost_machine(instance: Instance) -> bool:
@@ -126,21 +125,23 @@ def _sum_resources(version: Mapping[str, DesiredAllocation]) -> Resources:
 
 
 def is_new_work_at_sites(facts: DeploymentFacts, sites: Set[str]) -> bool:
-    """Say whether somebody has asked for work that would be new to one of these sites.
+    """Return whether a user has requested work that would be new to one of these sites.
 
-    A launch may have waited in the queue. What has lost its machine, or goes back, only goes on.
+    A launch always counts, because it may have waited in the queue. Recovery and rollback continue existing work.
     """
+    if facts.launching:
+        return True
     update = facts.update
-    user_requested = update is not None and not update.back and not (update.move and update.move.by_notice)
-    return facts.launching or (
-        user_requested and not sites <= {instance.site for instance in facts.current.values()}
-    )
+    if update is None or update.back or (update.move and update.move.by_notice):
+        return False
+    current_sites = {instance.site for instance in facts.current.values()}
+    return not sites <= current_sites
 
 
 def build_round_request(
     facts: DeploymentFacts, deployment: Deployment, ensemble: Ensemble, nodes: Sequence[str]
 ) -> RequestedEnsemble:
-    """Return the bid request for these ensemble nodes, in which what gives way counts as free."""
+    """Return the bid request for these ensemble nodes. The capacity of instances being replaced counts as free."""
     requested = build_deployment_bid_request(deployment, ensemble, nodes)
     if any(
         instance.node in nodes and _may_leave_checkpoint(facts, instance)
@@ -149,17 +150,12 @@ def build_round_request(
         requested = requested.with_required_feature(CHECKPOINT)
     if not facts.live:
         return requested
-    change, outdated_by_site = compute_instance_change(facts), dict[str, OutdatedThere]()
-    for live_instance in facts.live:
-        if (
-            live_instance.site
-            and live_instance.key in change.outdated
-            and not facts.is_on_legacy_site(live_instance)
-        ):
-            site_entry = outdated_by_site.setdefault(
-                live_instance.site, {"Instances": [], "Back": change.back}
-            )
-            site_entry["Instances"].append(f"{live_instance.name}~{live_instance.round}")
+    change = compute_instance_change(facts)
+    outdated_by_site: dict[str, OutdatedThere] = {}
+    for instance in facts.live:
+        if instance.site and instance.key in change.outdated and not facts.is_on_legacy_site(instance):
+            site_entry = outdated_by_site.setdefault(instance.site, {"Instances": [], "Back": change.back})
+            site_entry["Instances"].append(f"{instance.name}~{instance.round}")
     local_request = account_for_own_instances(
         requested, deployment.owner_id, deployment.pk, list_pending_predecessors(deployment), change.outdated
     )
@@ -169,7 +165,7 @@ def build_round_request(
 def _may_leave_checkpoint(facts: DeploymentFacts, instance: Instance) -> bool:
     if instance.has_checkpoint or instance.checkpoint_due:
         return True
-    # A move finds its target before the eviction. A provider before 0.5 reports none.
+    # A move chooses its target before the eviction happens. Providers before 0.5 do not report evictions.
     wanted = facts.version.get(instance.name)
     reports_eviction = not instance.site or facts.parts[instance.site].offline_limit_s is not None
     return bool(
@@ -178,37 +174,40 @@ def _may_leave_checkpoint(facts: DeploymentFacts, instance: Instance) -> bool:
 
 
 class Bidder:
-    """Asks for the bids of one deployment and commits them, within one transaction."""
+    """Requests and commits the bids of one deployment, within one transaction."""
 
     def __init__(
         self, deployment: Deployment, usage: UsageDocument | None = None, *, has_capacity: bool = False
     ) -> None:
-        self._deployment, self._usage, self._has_capacity = deployment, usage, has_capacity
+        self._deployment = deployment
+        self._usage = usage
+        self._has_capacity = has_capacity
         self._winners: Mapping[str, Bid] = {}
-        self._reclaim: GuestGpus | None = None  # a preview finds these, too, but must not act on them
+        # `assess_failed_round` only records the GPUs to reclaim, because previews call it too.
+        self._reclaim: GuestGpus | None = None
 
     def apply_placement_action(self, plan: StepPlan, now: datetime) -> BiddingState:
-        """Return what comes of a plan's bids, if it has any. The rest is applied: deadline and volumes depend on it."""
+        """Apply a plan's placement action, if it has one, and return the new bidding state.
+
+        Apply the rest of the plan first: it may change the deadline and the volumes, on which placement depends.
+        """
         if isinstance(plan.placement_action, RequestBids):
             outcome = self._request_bids(plan.expected, plan.placement_action, now)
             if self._reclaim is not None:
                 reclaim_gpus(self._reclaim.node, self._reclaim.gpu_keys, now)
                 self._reclaim = None
             return outcome
-        return (
-            self._commit(plan.expected, plan.placement_action, now)
-            if isinstance(plan.placement_action, Commit)
-            else None
-        )
+        if isinstance(plan.placement_action, Commit):
+            return self._commit(plan.expected, plan.placement_action, now)
+        return None
 
     def _request_bids(self, facts: DeploymentFacts, action: RequestBids, now: datetime) -> BiddingState:
-        """Begin a round, or go on with the open one, and return how it stands."""
+        """Start a round or continue the open one, and return its state."""
         deployment = self._deployment
         ensemble = load_scaled_ensemble(deployment)
-        if facts.redundant and (
-            facts.move.by_notice if facts.move else not (facts.launching or facts.update)
-        ):
-            # With standbys, `peer` is only where an ensemble node begins.
+        user_requested = not facts.move.by_notice if facts.move else bool(facts.launching or facts.update)
+        if facts.redundant and not user_requested:
+            # With standbys, `peer` only sets the initial machine, so recovery may choose another.
             unpinned = {desired.node: "" for desired in facts.version.values() if desired.standbys}
             ensemble = narrow_ensemble_nodes(ensemble, action.names, unpinned)
         ensemble = pin_to_machines(ensemble, action.names, action.machines)
@@ -224,7 +223,8 @@ class Bidder:
             if facts.queued and (outcome := self._decide_without_round(facts, ensemble, ahead, now)):
                 return outcome
             request, bids = self._open_round(facts, action, ensemble, ahead, now)
-        # If no worker collects the bids of other sites for long, this site's own decide, but only if they suffice.
+        # If no worker collects the remote bids in time, use the local bids alone, provided that they place
+        # everything.
         if request.closed_at is None and not rounds.is_round_abandoned(request, now):
             return RoundPending()
         decided = decide_round(request, ensemble, now, bids)
@@ -237,9 +237,8 @@ class Bidder:
         if not decided.placement.is_complete:
             lines = decided.reasons + rounds.list_round_reasons(request)
             late = tuple(map(get_site_name, rounds.list_late_sites(request)))
-            return replace(
-                self.assess_failed_round(facts, ensemble, decided.placement.missing, lines, now), late=late
-            )
+            failure = self.assess_failed_round(facts, ensemble, decided.placement.missing, lines, now)
+            return replace(failure, late=late)
         self._winners = decided.winners
         return build_won_round(decided.providers)
 
@@ -250,20 +249,21 @@ class Bidder:
         winners = {name: self._winners[name] for name in action.machines}
         remote = {name: bid for name, bid in winners.items() if bid.node.site}
         offered = to_priced_bids(remote.values())
+        remote_sites = {bid.node.site for bid in remote.values()}
         try:
+            # A savepoint: a refusal undoes this commit, but not the rest of the step.
             with transaction.atomic():
-                # Its owner may have changed their mind, or spent their budget, since the bids came.
+                # Check again: the owner may have withdrawn consent or spent their budget since the bids arrived.
                 gate.require_admission(
                     gate.AdmissionRequest.from_deployment(deployment),
                     now,
                     predecessors=list_pending_predecessors(deployment),
                     offers=[to_remote_offer(bid) for bid in offered],
-                    adds_cost=bool(remote)
-                    and is_new_work_at_sites(facts, {bid.node.site for bid in remote.values()}),
+                    adds_cost=bool(remote) and is_new_work_at_sites(facts, remote_sites),
                     holds_quota=is_already_admitted(facts),
                 )
                 if facts.waking:
-                    # Those on other sites follow by the usual rule, in the order of their dependencies.
+                    # Remote instances are resumed by the usual rule, in dependency order.
                     keys = [instance.key for instance in facts.waking if not instance.site]
                     instances.resume_ended(deployment, deployment.instances.filter(pk__in=keys), now)
                     mark_awake([deployment])
@@ -273,22 +273,21 @@ class Bidder:
                     instances.resume_paused(deployment, deployment.instances.filter(pk__in=paused), now)
                     return None
                 providers = {name: bid.node for name, bid in winners.items()}
-                change, spare = compute_instance_change(facts), bool(action.standby)
+
                 rows = commit_placement(
                     deployment,
                     ensemble,
                     providers,
                     self._usage,
-                    change=change,
-                    spare=spare,
+                    change=compute_instance_change(facts),
+                    spare=bool(action.standby),
                     terms={bid.ensemble_node: bid.terms for bid in offered},
                 )
                 open_remote_parts(deployment, remote, rows, now)
                 if facts.asleep:
                     mark_awake([deployment])
-                for text in {describe_storage_price(bid.terms.rates, bid.node.name) for bid in offered} - {
-                    ""
-                }:
+                price_notices = {describe_storage_price(bid.terms.rates, bid.node.name) for bid in offered}
+                for text in filter(None, price_notices):
                     record_timeline_event(deployment, EventKind.NOTICE, text)
         except Refusal as refusal:
             lines = tuple(
@@ -297,11 +296,12 @@ class Bidder:
             return CommitRefused(
                 refusal.detail, lines, final=refusal.code in ("quota_exceeded", USED_UP, TOO_LARGE)
             )
-        # Other sites have to commit first, and this node can use that time.
+        # Prepare the local network while waiting for the other sites to commit.
         local_rows = (row for row in rows if remote and row.node_id == deployment.orchestrator_id)
-        for executor in {
+        executors = {
             row.executor for row in local_rows if not (row.workload.network_mode or row.workload.in_networks)
-        }:
+        }
+        for executor in executors:
             enqueue_on_commit(
                 PREPARE_NETWORK_TASK,
                 deployment.pk,
@@ -320,7 +320,7 @@ class Bidder:
     def _decide_without_round(
         self, facts: DeploymentFacts, ensemble: Ensemble, ahead: QueueAhead, now: datetime
     ) -> BiddingState:
-        """Return how a queued deployment stands if a round would tell nothing new; None if it needs one."""
+        """Return the bidding state of a queued deployment if a new round would not change it; otherwise None."""
         deployment = self._deployment
         requested = build_deployment_bid_request(deployment, ensemble)
         obstacles = bidding.offers(
@@ -331,9 +331,11 @@ class Bidder:
         if not queue.has_other_providers(deployment, requested):
             lines = [reason for reasons in obstacles.values() for reason in reasons]
             return self.assess_failed_round(facts, ensemble, tuple(obstacles), lines, now)
-        # It asks again after each pause, and once before it gives up.
+        # Request bids again after each backoff interval, and one last time before giving up.
         due = has_queue_timed_out(facts, now) or queue.is_rebid_due(now, deployment.queued_at, facts.asked_at)
-        return None if self._has_capacity or due or queue.is_backoff_cancelled(deployment) else RoundPending()
+        if self._has_capacity or due or queue.is_backoff_cancelled(deployment):
+            return None
+        return RoundPending()
 
     def _open_round(
         self,
@@ -350,10 +352,10 @@ class Bidder:
         if action.standby:
             return self._open_standby_round(facts, action.standby, ensemble, now)
         if not facts.launching:
-            # Ensemble nodes that are pinned to a site that is away must not delay the others.
+            # Ensemble nodes that are pinned to an unavailable site must not delay the others.
             peers = Peer.objects.filter(did__in=rounds.list_excluded_sites(deployment))
-            away = {key for peer in peers for key in map_peer_signing_keys(peer)}
-            nodes = [name for name in nodes if ensemble.nodes[name].peer not in away] or nodes
+            unavailable = {key for peer in peers for key in map_peer_signing_keys(peer)}
+            nodes = [name for name in nodes if ensemble.nodes[name].peer not in unavailable] or nodes
             nodes = choose_nodes_to_ask(facts, nodes)
         return self._send_bid_request(build_round_request(facts, deployment, ensemble, nodes), now, ahead)
 
@@ -361,7 +363,7 @@ class Bidder:
         self, facts: DeploymentFacts, node: str, ensemble: Ensemble, now: datetime
     ) -> tuple[BidRequest, list[Bid]]:
         deployment = self._deployment
-        # It may ask for months.
+        # The search for a standby may last months, so old rounds must not accumulate.
         self._delete_unused_rounds(deployment.bid_requests.exclude(standby=""))
         taken = {
             instance.machine.id
@@ -374,7 +376,7 @@ class Bidder:
         )
 
     def _delete_unused_rounds(self, requests: QuerySet[BidRequest]) -> None:
-        """Delete the rounds that have placed nothing. The bids of the others give the price of what runs."""
+        """Delete the rounds that placed nothing. The others stay, because their bids hold the instances' prices."""
         requests.filter(decided=True).exclude(round__in=self._deployment.instances.values("round")).delete()
 
     def _send_bid_request(
@@ -396,7 +398,7 @@ class Bidder:
         lines: list[ReasonLine],
         now: datetime,
     ) -> RoundFailed:
-        """Return how it stands when these ensemble nodes have no bid, for the reasons `lines`."""
+        """Return the outcome of a round without bids for `nodes`, including whether waiting could help."""
         deployment = self._deployment
         self._reclaim = find_blocking_guest_gpus(deployment, ensemble, nodes)
         eviction_s = self._reclaim.eviction_s if self._reclaim else 0.0
@@ -412,7 +414,7 @@ class Bidder:
         return RoundFailed(nodes, tuple(lines), may_wait, outage, elsewhere=elsewhere, eviction_s=eviction_s)
 
     def _list_relocatable_nodes(self, facts: DeploymentFacts, nodes: tuple[str, ...]) -> tuple[str, ...]:
-        """Return those of these ensemble nodes that wake, may leave, and would get a bid from another node here."""
+        """Return the waking ensemble nodes among `nodes` that may move, and for which another local node would bid."""
         homes = {
             instance.node: instance.machine.id
             for instance in facts.waking
@@ -420,17 +422,14 @@ class Bidder:
         }
         if not homes:
             return ()
-        deployment, ensemble = self._deployment, load_scaled_ensemble(self._deployment)
-        requested, demand = (
-            build_deployment_bid_request(deployment, ensemble, list(homes)),
-            bidding.compute_demand(ensemble),
-        )
+        deployment = self._deployment
+        ensemble = load_scaled_ensemble(deployment)
+        requested = build_deployment_bid_request(deployment, ensemble, list(homes))
+        demand = bidding.compute_demand(ensemble)
         relocatable = set[str]()
-        for node in (
-            candidate
-            for candidate in rounds.list_local_nodes()
-            if not (candidate.lost_at or candidate.left_at)
-        ):
+        for node in rounds.list_local_nodes():
+            if node.lost_at or node.left_at:
+                continue
             ahead = queue.compute_queue_ahead(node, demand, owner=deployment.owner, deployment=deployment)
             obstacles = bidding.offers(node, requested, None, owner=deployment.owner, ahead=ahead)
             relocatable |= {name for name, lines in obstacles.items() if not lines and homes[name] != node.pk}

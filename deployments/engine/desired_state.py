@@ -1,6 +1,6 @@
-"""The wishes of people: stop, restart or start an allocation, and start an ended deployment again.
+"""User commands: stop, restart or start an allocation, and start an ended deployment again.
 
-Each writes a wish, on this site whoever runs the allocation. The engine does the rest.
+Each writes the desired state on this site, wherever the allocation runs. The engine then acts on it.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ Status = Allocation.Status
 
 
 def set_grace_period(rows: QuerySet[Allocation], grace_s: float | None) -> None:
-    """Give the running attempts so many seconds for their stop. None leaves each the time of its ensemble."""
+    """Set how long the running attempts may take to stop. None keeps the grace period from their ensemble."""
     if grace_s is not None:
         rows.filter(status=Allocation.Status.RUNNING).update(grace_s=grace_s, grace_attempt=F("attempt"))
 
@@ -62,9 +62,9 @@ def set_grace_period(rows: QuerySet[Allocation], grace_s: float | None) -> None:
 def request_allocation_stop(
     allocation: Allocation, *, actor: str, name: str, grace_s: float | None = None
 ) -> None:
-    """Ask for the end of an allocation. It frees its resources, and recovery does not restart it.
+    """Request that an allocation stops. It frees its resources, and recovery does not restart it.
 
-    Like every wish for a copy of a group, it holds for the whole group.
+    Like every command for a replica in a group, this applies to the whole group.
     """
     with _lock_and_advance(allocation) as (deployment, row):
         if not row.paused:
@@ -80,9 +80,9 @@ def request_allocation_stop(
 
 
 def request_allocation_restart(allocation: Allocation, *, actor: str, name: str) -> None:
-    """Ask for another attempt. A running allocation is stopped first; one that waits for its restart starts at once.
+    """Request another attempt.
 
-    One that has ended starts again.
+    A running allocation is stopped first. One that has ended, or waits for its restart, starts at once.
     """
     if Allocation.objects.filter(pk=allocation.pk, status__in=ALLOCATION_TERMINAL).exists():
         request_allocation_start(allocation, actor=actor, name=name)
@@ -95,28 +95,28 @@ def request_allocation_restart(allocation: Allocation, *, actor: str, name: str)
 
 
 def request_ordered_restart(allocations: Sequence[Allocation], *, actor: str, name: str) -> None:
-    """Ask for the next attempts of allocations of an unfinished deployment, also of those that have ended.
+    """Restart several allocations of an unfinished deployment, including ended ones.
 
-    They are one group on each site: they stop against the order of `depends_on`, and then start in it.
+    On each site, they stop in reverse `depends_on` order, and then start in that order.
     """
     with _lock_and_advance(allocations[0]) as (deployment, _):
         rows = deployment.allocations.filter(pk__in=[allocation.pk for allocation in allocations])
-        wanted = list(rows.exclude(desired=Desired.RETIRE).select_related("node"))
-        _require_readmission(deployment, [row for row in wanted if row.status in ALLOCATION_TERMINAL])
-        for row in wanted:
+        restarting = list(rows.exclude(desired=Desired.RETIRE).select_related("node"))
+        _require_readmission(deployment, [row for row in restarting if row.status in ALLOCATION_TERMINAL])
+        for row in restarting:
             _restart(deployment, row, actor, name)
 
 
 def _restart(deployment: Deployment, row: Allocation, actor: str, name: str) -> None:
     replicas = _list_group_replicas(deployment, row)
     if len(replicas) > 1 and row.desired not in (Desired.HOLD, Desired.STANDBY):
-        # New instances start only when all of these have ended, so none of them meets a copy of the former run.
+        # Retire the whole group. Its new instances wait for that, so replicas of two runs never overlap.
         rows = Allocation.objects.filter(pk__in=[replica.pk for replica in replicas])
         instances.request_stop(deployment, rows, Desired.RETIRE, f"asked for by {name}", timezone.now())
     elif row.status == Status.PENDING and row.desired == Desired.RUN and not row.node.site:
         Allocation.objects.filter(pk=row.pk, restart_at__isnull=False).update(restart_at=timezone.now())
         wake_nodes([(row.node_id, deployment.pk)])
-    elif row.desired not in (Desired.HOLD, Desired.STANDBY):  # those have their first attempt before them
+    elif row.desired not in (Desired.HOLD, Desired.STANDBY):  # those have not started yet
         instances.request_next_attempt(deployment, row, f"asked for by {name}", timezone.now())
     record_timeline_event(
         deployment, EventKind.ALLOCATION, f"{name} asked to restart {row}"[:160], allocation=row, actor=actor
@@ -156,13 +156,13 @@ def request_allocation_start(allocation: Allocation, *, actor: str, name: str) -
 
 
 def _require_readmission(deployment: Deployment, ended: Sequence[Allocation]) -> None:
-    # A provider has admitted the whole of another site's job.
+    # A provider has already admitted the job as a whole.
     if ended and not deployment.site:
         gate.require_readmission(deployment, ended, timezone.now(), list_pending_predecessors(deployment))
 
 
 def _list_group_replicas(deployment: Deployment, row: Allocation) -> list[Allocation]:
-    """Return an instance with the other copies of its group. A provider leaves groups to their orchestrator."""
+    """Return an instance and the other replicas of its group. A provider leaves groups to the orchestrator."""
     others = include_group_replicas(load_version_ensemble(deployment.version_id), [row.name]) - {row.name}
     if deployment.site or not others:
         return [row]
@@ -171,18 +171,19 @@ def _list_group_replicas(deployment: Deployment, row: Allocation) -> list[Alloca
 
 @contextmanager
 def _lock_and_advance(allocation: Allocation) -> Iterator[tuple[Deployment, Allocation]]:
-    """Lock the deployment of an allocation for a wish, and let the engine follow that in the same transaction."""
+    """Lock an allocation's deployment while the caller changes it, then advance it in the same transaction."""
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=allocation.deployment_id)
         if not deployment.launched or deployment.stopping:
-            ends = deployment.stopping or deployment.status in (states.SHUTTING_DOWN, *states.TERMINAL)
-            again = f"start it again when it has ended: {DMS} start {deployment.pk[:8]}"
+            ending = deployment.stopping or deployment.status in (states.SHUTTING_DOWN, *states.TERMINAL)
+            start_hint = f"start it again when it has ended: {DMS} start {deployment.pk[:8]}"
             raise Refusal(
                 "deployment_not_running",
                 f"{deployment.name} is {deployment.status}: single allocations can be changed only while it is Running",
                 status=409,
-                hint=again if ends else "wait until the deployment is Running, or stop it",
+                hint=start_hint if ending else "wait until the deployment is Running, or stop it",
             )
+        # Reload under the lock: the caller's object may be stale.
         row = Allocation.objects.select_related("node").get(pk=allocation.pk)
         yield deployment, row
         broadcast_deployment_change(deployment, [row.node_id])
@@ -212,9 +213,11 @@ def start_ended_deployment(
 ) -> list[str]:
     """Start an ended deployment again; return the names of the allocations that start.
 
-    `chosen` are keys of instances. Without any, all start that have not completed, or all if everything has.
-    A new version that never took over tries that again, as a whole. `changed`: it has just got another version,
-    so what has completed runs again only if that version changes it. One that sleeps waits in the queue for its room.
+    `chosen` holds the keys of the instances to start. By default, those that have not completed start, or all if all
+    have completed. A deployment that never took over from its predecessors retries that as a whole.
+
+    `changed` means that it has just got a new version. Completed allocations then run again only if that version
+    changes them. A sleeping deployment waits in the queue for capacity.
     """
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=pk)
@@ -228,48 +231,48 @@ def start_ended_deployment(
         predecessor_rows = lock_predecessors(owner, deployment.name, only=deployment.predecessors)
         predecessors = [old.pk for old in predecessor_rows]
         if not predecessor_rows:
-            # The successors of a paused one start nothing until they have stopped it, and it has ended.
+            # Successors of a paused deployment are no conflict: they start nothing until it has ended.
             others = list_same_name_deployments(owner, deployment.name) if deployment.paused else ()
             waiting = [other.pk for other in others if pk in other.predecessors]
             require_single_writer(owner, deployment.name, ensemble, excluded_ids=[pk, *waiting])
         clear_interruption(deployment.allocations.exclude(interruption=None, checkpoint=None))
         rows = list(deployment.allocations.select_related("node"))
         if deployment.paused and deployment.stopping and not chosen:
-            # Allocations that somebody had stopped before stay stopped.
-            rows = [
-                row
-                for row in rows
-                if row.desired != Desired.STOP
-                or was_stopped_by_pause(
-                    row.desired_why, sleeping=deployment.sleeping, failure=deployment.failure
-                )
-            ]
-            rows = rows if changed else _stop_and_exclude_failed_tasks(rows)
+            rows = [row for row in rows if not _was_stopped_before_pause(deployment, row)]
+            if not changed:
+                rows = _stop_and_exclude_failed_tasks(rows)
         unfinished = [row for row in rows if row.status != Status.COMPLETED]
-        starting = unfinished if changed else unfinished or rows
-        starting = [row for row in rows if row.pk in chosen] if chosen and not predecessor_rows else starting
-        names = {row.name for row in starting}
-        names_with_groups = include_group_replicas(
-            ensemble, names if changed else names | list_intermediate_tasks(ensemble, names)
-        )
+        if chosen and not predecessor_rows:
+            names = {row.name for row in rows if row.pk in chosen}
+        elif changed or unfinished:
+            names = {row.name for row in unfinished}
+        else:
+            names = {row.name for row in rows}
+        if not changed:
+            names |= list_intermediate_tasks(ensemble, names)
+        names_with_groups = include_group_replicas(ensemble, names)
         starting = [row for row in rows if row.name in names_with_groups]
         returning = (row for row in starting if row.desired != Desired.RETIRE)
         gate.require_readmission(deployment, returning, now, predecessors)
+
         reopen_deployment(deployment, now + timedelta(seconds=resolve_deadline_s(deadline_s)))
         deployment.predecessors = predecessors
-        deployment.attempt += 1  # what has run before belongs to no round of this launch
+        deployment.attempt += 1  # so that earlier instances belong to no round of this launch
         deployment.queue_wanted |= deployment.asleep_at is not None
         deployment.queue_until = (
             now + timedelta(seconds=NUMBERS.queue_wait_s) if deployment.queue_wanted else None
         )
-        if deployment.update_id or not {row.pk for row in unfinished} <= {row.pk for row in starting}:
-            deployment.running_at = now  # no launch: an update watches it, or the others stay as they ended
+        left_stopped = {row.pk for row in unfinished} - {row.pk for row in starting}
+        if deployment.update_id or left_stopped:
+            # This is not a launch: either an update supervises the start, or only some allocations start.
+            deployment.running_at = now
             mark_awake([deployment])
         if deployment.awaits:
             deployment.reason = describe_unmet_waits(deployment.waits.all())
         deployment.save(
             update_fields=["attempt", "queue_wanted", "queue_until", "running_at", "predecessors", "reason"]
         )
+
         action_text = "woke it" if deployment.asleep_at else "started it again"
         record_timeline_event(deployment, EventKind.START, f"{name} {action_text}", actor=actor)
         record_succession(deployment, predecessor_rows)
@@ -285,28 +288,38 @@ def start_ended_deployment(
     return sorted(map(str, starting)) or sorted(ensemble.allocations)
 
 
-def _stop_and_exclude_failed_tasks(rows: Sequence[Allocation]) -> list[Allocation]:
-    """Leave out the tasks that had failed before a pause, unless something that wakes depends on them.
+def _was_stopped_before_pause(deployment: Deployment, row: Allocation) -> bool:
+    """Return whether an instance was stopped individually, and so stays stopped when its deployment resumes."""
+    if row.desired != Desired.STOP:
+        return False
+    return not was_stopped_by_pause(row.desired_why, sleeping=deployment.sleeping, failure=deployment.failure)
 
-    They get the wish `stop`, because a launch fails with every failed instance that is to run.
+
+def _stop_and_exclude_failed_tasks(rows: Sequence[Allocation]) -> list[Allocation]:
+    """Return the rows without the tasks that failed before a pause, unless a waking allocation depends on them.
+
+    The excluded tasks are set to STOP, because a failed instance that should run would fail the launch.
     """
     failed = {
         row.name: row.pk
         for row in rows
         if (row.type, row.status, row.desired) == (AllocationType.TASK, Status.FAILED, Desired.RUN)
     }
-    while needed := failed.keys() & {
-        name for row in rows if row.name not in failed for name in row.parsed_spec.depends_on
-    }:
+    # Repeat, because a failed task that is needed may depend on other failed tasks.
+    while True:
+        waking = [row for row in rows if row.name not in failed]
+        needed = {name for row in waking for name in row.parsed_spec.depends_on}
+        if needed.isdisjoint(failed):
+            break
         failed = {name: key for name, key in failed.items() if name not in needed}
     Allocation.objects.filter(pk__in=failed.values()).update(
         desired=Desired.STOP, desired_why="it had failed before the pause"
     )
-    return [row for row in rows if row.name not in failed]
+    return waking
 
 
 def reopen_deployment(deployment: Deployment, deadline_at: datetime) -> None:
-    """Wish that an ended deployment runs, and forget its end. The engine's next step derives its status."""
+    """Set an ended deployment's desired state to RUN, and clear its outcome. The next step derives its status."""
     values: dict[str, object] = {
         "desired": Desired.RUN,
         "failure": "",

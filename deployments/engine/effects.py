@@ -1,4 +1,4 @@
-"""The facts that an action leaves. `apply` writes the same to the rows, and wakes the workers."""
+"""Predicts how an action changes the facts. This must match what `apply` writes to the database."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from deployments.storage.recovery.rules import RecoveryStage
 
 
 def predict_facts_after(facts: DeploymentFacts, action: plan.Action, now: datetime) -> DeploymentFacts:
-    """Return the facts once the action is applied. The results of bids and commits are not known before."""
+    """Return the facts after the action is applied. The results of bids and commits cannot be predicted."""
     match action:
         case plan.InstanceAction():
             return _predict_instance_action(facts, action, now)
@@ -39,8 +39,14 @@ def predict_facts_after(facts: DeploymentFacts, action: plan.Action, now: dateti
             )
             return _merge_parts(facts, [replace(ending, tries=max(1, part.tries) if part.lost_at else 0)])
         case plan.Fail():
-            failure, facts = action.reason, replace(facts, asleep=facts.asleep or action.sleeps_on)
-            return replace(facts, desired=Desired.STOP, failure=failure, reason=failure, reasons=action.lines)
+            return replace(
+                facts,
+                desired=Desired.STOP,
+                failure=action.reason,
+                reason=action.reason,
+                reasons=action.lines,
+                asleep=facts.asleep or action.sleeps_on,
+            )
         case plan.Suspend():
             return replace(facts, desired=Desired.STOP, reason="", reasons=())
         case plan.AllowQueueing():
@@ -94,9 +100,9 @@ def _predict_recovery_action(
 ) -> DeploymentFacts:
     others = {node: recovery for node, recovery in facts.recoveries.items() if node != action.recovery.node}
     if isinstance(action, plan.RestoreVolumes):
-        begun = {action.recovery.node: replace(action.recovery, stage=RecoveryStage.RESTORING)}
-        return replace(facts, recoveries=others | begun, reason=action.reason, reasons=())
-    # A restore may take hours, so a launch or an update gets its time again.
+        restoring = {action.recovery.node: replace(action.recovery, stage=RecoveryStage.RESTORING)}
+        return replace(facts, recoveries=others | restoring, reason=action.reason, reasons=())
+    # A restore may take hours, so the timeout of the launch or update starts over.
     return replace(
         facts,
         recoveries=others,
@@ -118,39 +124,37 @@ def _predict_update_action(
     update = replace(update, state=action.state, reason=action.reason)
     if isinstance(action, plan.PauseUpdate):
         return replace(facts, update=update)
-    # The next step finds out what is missing, when it has read the order of that version.
+    # A rollback. Placement waits for the next step, which loads the start order of the previous version.
     move = update.move and replace(update.move, volumes=False, copying=TransferState.DONE, trouble="")
-    back = replace(update, other=facts.version, anywhere=False, move=move)
-    return replace(facts, version=update.other, update=back, bidding=RoundPending())
+    rollback = replace(update, other=facts.version, anywhere=False, move=move)
+    return replace(facts, version=update.other, update=rollback, bidding=RoundPending())
 
 
 def _predict_instance_action(
     facts: DeploymentFacts, action: plan.InstanceAction, now: datetime
 ) -> DeploymentFacts:
-    keys, before = action.keys, set()
+    keys = action.keys
     if isinstance(action, plan.Discard):
-        left = tuple(instance for instance in facts.instances if instance.key not in keys)
-        return _bump_part_generations(replace(facts, instances=left), action, now)
-    if isinstance(action, plan.ActivateStandby):
-        facts = replace(facts, bidding=None if isinstance(facts.bidding, RoundFailed) else facts.bidding)
+        remaining = tuple(instance for instance in facts.instances if instance.key not in keys)
+        return _bump_part_generations(replace(facts, instances=remaining), action, now)
+    if isinstance(action, plan.ActivateStandby) and isinstance(facts.bidding, RoundFailed):
+        facts = replace(facts, bidding=None)
+    replaced_keys: set[str] = set()
     if isinstance(action, plan.SwitchOver):
-        before = {
-            instance.key for new in action.instances if (instance := facts.current.get(new.name))
-        } - keys
-    instances = tuple(
-        _predict_instance(facts, instance, action)
-        if instance.key in keys
-        else _mark_replaced(instance)
-        if instance.key in before
-        else instance
-        for instance in facts.instances
-    )
-    facts = replace(facts, instances=instances)
-    return (
-        facts
-        if isinstance(action, plan.Start | plan.WriteOff)
-        else _bump_part_generations(facts, action, now)
-    )
+        replaced_keys = {facts.current[new.name].key for new in action.instances if new.name in facts.current}
+
+    instances = []
+    for instance in facts.instances:
+        if instance.key in keys:
+            instances.append(_predict_instance(facts, instance, action))
+        elif instance.key in replaced_keys:
+            instances.append(_mark_replaced(instance))
+        else:
+            instances.append(instance)
+    facts = replace(facts, instances=tuple(instances))
+    if isinstance(action, plan.Start | plan.WriteOff):
+        return facts  # these change no desired state, so no site has to be notified
+    return _bump_part_generations(facts, action, now)
 
 
 def _predict_instance(facts: DeploymentFacts, instance: Instance, action: plan.InstanceAction) -> Instance:
@@ -161,12 +165,11 @@ def _predict_instance(facts: DeploymentFacts, instance: Instance, action: plan.I
         case plan.Prepare():
             return replace(instance, desired=Desired.STANDBY)
         case plan.SwitchOver() | plan.RunBeside():
-            counted = instance.site or instance.begun
-            attempt = (
-                instance.attempt
-                if counted
-                else max(instance.attempt, facts.current.get(instance.name, instance).attempt)
-            )
+            attempt = instance.attempt
+            if not instance.site and not instance.begun:
+                # A new local instance continues its predecessor's attempt count.
+                predecessor = facts.current.get(instance.name, instance)
+                attempt = max(attempt, predecessor.attempt)
             current = instance.current or isinstance(action, plan.SwitchOver)
             return replace(instance, desired=Desired.RUN, current=current, attempt=attempt)
         case plan.ActivateStandby():
@@ -174,7 +177,7 @@ def _predict_instance(facts: DeploymentFacts, instance: Instance, action: plan.I
         case plan.Start():
             return replace(instance, begun=True, attempt=instance.attempt + 1)
         case plan.Resume():
-            again = replace(
+            resumed = replace(
                 instance,
                 status=AllocationStatus.PENDING,
                 health="",
@@ -184,8 +187,8 @@ def _predict_instance(facts: DeploymentFacts, instance: Instance, action: plan.I
             )
             if instance.site:
                 leased = facts.version[instance.name].leased_on_resume
-                return replace(again, begun=False, leased=leased, cause="", detail="")
-            return replace(again, begun=True, attempt=instance.attempt + 1)
+                return replace(resumed, begun=False, leased=leased, cause="", detail="")
+            return replace(resumed, begun=True, attempt=instance.attempt + 1)
         case plan.Stop() | plan.Retire():
             instance = replace(
                 instance, desired=Desired.STOP if isinstance(action, plan.Stop) else Desired.RETIRE
@@ -194,18 +197,16 @@ def _predict_instance(facts: DeploymentFacts, instance: Instance, action: plan.I
             instance = replace(instance, current=instance.current and not isinstance(action, plan.Drop))
             if action.interruption:
                 instance = _interrupt(facts, instance, action.interruption)
-            nothing_runs = instance.live and not instance.site and not instance.begun
-            return (
-                replace(instance, status=AllocationStatus.TERMINATED, cause=Cause.STOPPED)
-                if nothing_runs
-                else instance
-            )
+            if instance.live and not instance.site and not instance.begun:
+                # It was never started, so it ends without a report from its node.
+                return replace(instance, status=AllocationStatus.TERMINATED, cause=Cause.STOPPED)
+            return instance
         case plan.WriteOff():
             status = derive_write_off_status(instance.desired)
             return replace(
                 instance, status=status, cause=action.cause, detail=action.reason, desired_attempt=0
             )
-    return replace(instance, leased=False)
+    return replace(instance, leased=False)  # LiftLease
 
 
 def _interrupt(facts: DeploymentFacts, instance: Instance, interruption: Interruption) -> Instance:
@@ -222,30 +223,28 @@ def _bump_part_generations(
     facts: DeploymentFacts, action: plan.InstanceAction, now: datetime
 ) -> DeploymentFacts:
     """Return the facts with the next generation of each part that the action concerns."""
-    sites = {instance.site for instance in action.instances} - {""}
-    return _merge_parts(
-        facts,
-        [
-            apply_desired_to_part(facts.parts[site], derive_desired_state(action), now)
-            for site in sorted(sites)
-        ],
-    )
+    sites = {instance.site for instance in action.instances if instance.site}
+    desired = derive_desired_state(action)
+    parts = [apply_desired_to_part(facts.parts[site], desired, now) for site in sorted(sites)]
+    return _merge_parts(facts, parts)
 
 
 def apply_desired_to_part(part: PartFacts, desired: Desired, now: datetime) -> PartFacts:
-    """Return a part once the wish for some of its instances has become `desired`."""
+    """Return a part after the desired state of some of its instances has changed to `desired`."""
     if starts_new_work(part.state, desired):
         part = replace(part, heard_at=now, lost_at=None, left_at=None, stop_asked_at=None, tries=0)
         part = replace(part, refusal="", refusal_lines=(), abandoned="")
     part = replace(
         part, generation=part.generation + 1, state=derive_requested_part_state(part.state, desired)
     )
-    let_go = part.whole and part.state is PartState.ENDED
-    return replace(part, observed_generation=part.generation) if let_go else part
+    if part.whole and part.state is PartState.ENDED:
+        # No confirmation is expected for an ended part on a legacy site.
+        return replace(part, observed_generation=part.generation)
+    return part
 
 
 def derive_desired_state(action: plan.InstanceAction) -> Desired:
-    """Return what the action asks of the sites of its instances; STOP if it asks them to begin nothing."""
+    """Return the desired state that the action requests from other sites; STOP if it starts nothing."""
     if isinstance(action, plan.Prepare):
         return Desired.STANDBY
     return Desired.RUN if isinstance(action, plan.SwitchOver | plan.RunBeside | plan.Resume) else Desired.STOP

@@ -1,6 +1,6 @@
-"""Everything that the engine knows of one deployment at one moment, as frozen values.
+"""An immutable snapshot of everything that the engine knows about one deployment.
 
-A *wish* (`desired`) says what should be, and a *fact* what a node has reported. `observe` reads both from the rows.
+It holds both the desired state and the state that nodes have reported. `observe` loads it from the database.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from deployments.storage.recovery.rules import Recovery
 
 @dataclass(frozen=True, slots=True)
 class RoundOpen:
-    """A bidding round has begun, and is not decided."""
+    """A bidding round has started, and is not decided yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,24 +54,20 @@ class RoundWon:
 
 @dataclass(frozen=True, slots=True)
 class RoundFailed:
-    """The bids do not suffice. `may_wait`: they may later. `outage`: only an executor is missing, for a moment.
-
-    `late` names the sites that were asked and have not answered in time. `elsewhere` names the waking ensemble nodes
-    for which another machine of this site would bid. `eviction_s`: guests make way for it within this time.
-    """
+    """The round found no machine for the ensemble nodes in `nodes`."""
 
     nodes: tuple[str, ...]
     lines: tuple[ReasonLine, ...]
-    may_wait: bool = False
-    outage: bool = False
-    late: tuple[str, ...] = ()
-    elsewhere: tuple[str, ...] = ()
-    eviction_s: float = 0.0
+    may_wait: bool = False  # a later round may succeed
+    outage: bool = False  # the only obstacle is an executor that is temporarily down
+    late: tuple[str, ...] = ()  # the sites that did not respond in time
+    elsewhere: tuple[str, ...] = ()  # the waking ensemble nodes for which another local machine would bid
+    eviction_s: float = 0.0  # evicting guests frees the capacity within this time
 
 
 @dataclass(frozen=True, slots=True)
 class CommitRefused:
-    """A node of this site did not keep its bid. `final`: another round would not help."""
+    """A node of this site refused to commit its bid. If `final`, another round would not help."""
 
     detail: str
     lines: tuple[ReasonLine, ...]
@@ -96,8 +92,8 @@ class DeploymentFacts:
     id: str
     desired: Desired = Desired.RUN
     failure: str = ""  # why it ends as Failed
-    version: Mapping[str, DesiredAllocation]  # the allocations of the wanted version, by name
-    instances: tuple[Instance, ...] = ()  # by level
+    version: Mapping[str, DesiredAllocation]  # the allocations of the desired version, by name
+    instances: tuple[Instance, ...] = ()  # sorted by start level
     parts: Mapping[str, PartFacts] = field(default_factory=dict)  # by site
     job: JobFacts | None = None  # only at a provider
     predecessors: tuple[Predecessor, ...] = ()
@@ -112,51 +108,49 @@ class DeploymentFacts:
     status: Status = Status.PREPARING
     reason: str = ""
     reasons: tuple[ReasonLine, ...] = ()
-    changed_at: datetime  # of the status
-    begun_at: datetime  # it was submitted, or started again
+    changed_at: datetime  # when the status last changed
+    begun_at: datetime  # when it was submitted or last started
     deadline_at: datetime
     running_at: datetime | None = None
     waits_for_machine: bool = False
     ended: bool = False
 
     round: int = 0
-    asked_at: datetime | None = None  # of the last bid request
+    asked_at: datetime | None = None  # when the last bid request was sent
     bidding: BiddingState = None
-    sought: str = ""  # the ensemble node for which the last round has sought a standby
-    awaits: bool = False  # for the end of other work
+    sought: str = ""  # the ensemble node for which the last round requested a standby
+    awaits: bool = False  # it waits for other work to end
     may_sleep: bool = False
-    asleep: bool = False  # it has slept, and has not got its room back yet
+    asleep: bool = False  # it went to sleep, and has not regained its capacity yet
     offline_reason: str = ""  # why its machine cannot wake it; only read while it wakes
     queue_wanted: bool = False
     queued: bool = False
     queue_until: datetime | None = None
 
-    forbidden: str = ""  # why it may not be launched: its owner may no longer deploy, say
+    forbidden: str = ""  # why it may not be launched, e.g. its owner lost the permission
     stalled: str = ""  # why it counts as stuck since a restart of this site
     awake_at: datetime | None = None  # the end of this site's last stall; only read if it has parts
     unlinked: str = ""  # what the private network lacks, while new instances wait for it
-    setbacks: int = 0  # the rounds of this launch that a provider has ended
+    setbacks: int = 0  # how many rounds of this launch a provider has ended
     unwaited: NonBlockingAllocations = NonBlockingAllocations()
     trouble: DeploymentProblem = DeploymentProblem()
 
     @property
     def launching(self) -> bool:
-        """Whether it starts as a whole. Only then does it have a deadline, and fail with one of its instances."""
+        """Whether it is starting as a whole. Only a launch has a deadline, and fails if one instance fails."""
         return self.running_at is None and self.status is not Status.UPDATING
 
     @cached_property
     def redundant(self) -> bool:
-        """Whether the wanted version asks for standbys."""
+        """Whether the desired version asks for standbys."""
         return any(desired.standbys for desired in self.version.values())
 
     @cached_property
     def groups(self) -> Mapping[str, tuple[str, ...]]:
-        """The names of the copies of each group. Only the orchestrator knows all of them."""
-        by_service = (
-            collect_replica_groups(desired.spec for desired in self.version.values())
-            if self.job is None
-            else {}
-        )
+        """The replica names of each group. Empty at a provider, which may not know all replicas."""
+        if self.job is not None:
+            return {}
+        by_service = collect_replica_groups(desired.spec for desired in self.version.values())
         return {
             service: tuple(replica.name for replica in replicas) for service, replicas in by_service.items()
         }
@@ -173,10 +167,11 @@ class DeploymentFacts:
 
     @cached_property
     def _primaries(self) -> DeploymentFacts:
+        bids_are_for_standby = self.sought and self.bidding != RoundPending()
         return replace(
             self,
             instances=tuple(instance for instance in self.instances if not instance.spare),
-            bidding=None if self.sought and self.bidding != RoundPending() else self.bidding,
+            bidding=None if bids_are_for_standby else self.bidding,
             sought="",
             covered=frozenset(
                 instance.node
@@ -192,12 +187,12 @@ class DeploymentFacts:
 
     @cached_property
     def active(self) -> tuple[Instance, ...]:
-        """The instances that are wanted and have not ended for good."""
+        """The instances that are wanted and have not ended permanently."""
         return tuple(instance for instance in self.instances if instance.active)
 
     @cached_property
     def dispatched(self) -> tuple[Instance, ...]:
-        """The instances that were told to run, and have not ended for good."""
+        """The instances that were requested to run and have not ended permanently."""
         return tuple(instance for instance in self.instances if instance.phase in DISPATCHED)
 
     def list_in_phase(self, *phases: Phase) -> tuple[Instance, ...]:
@@ -206,12 +201,12 @@ class DeploymentFacts:
 
     @cached_property
     def current(self) -> Mapping[str, Instance]:
-        """The instance that the id of each allocation means, by name."""
+        """The instance that each allocation's id currently refers to, by name."""
         return {instance.name: instance for instance in self.instances if instance.current}
 
     @property
     def waking(self) -> tuple[Instance, ...]:
-        """The instances that have slept, and wait for room on their machines."""
+        """The instances that are waking from sleep, and wait for capacity on their machines."""
         return self.list_in_phase(Phase.RESUMING) if self.asleep else ()
 
     @cached_property
@@ -221,14 +216,17 @@ class DeploymentFacts:
 
     @cached_property
     def returning(self) -> Mapping[str, Instance]:
-        """The paused instances that ask their machines for bids. An update would take a refusal for its own."""
+        """The paused instances that request bids from their machines.
+
+        Empty while an update is progressing, because it would mistake their failed round for its own.
+        """
         if self.update and self.update.state not in (UpdateState.PAUSED, UpdateState.HALTED):
             return {}
         return {name: instance for name, instance in self.paused.items() if not self.is_outdated(instance)}
 
     @cached_property
     def missing(self) -> tuple[str, ...]:
-        """The allocations that need a place. One that somebody has stopped needs none until it is started."""
+        """The allocations that need to be placed. A stopped allocation does not until it is started again."""
         if self.waking:
             return tuple(instance.name for instance in self.waking)
         if self.job is not None:
@@ -245,19 +243,18 @@ class DeploymentFacts:
 
     @property
     def pausing(self) -> bool:
-        """Whether an update waits for somebody's decision, or will after its canaries."""
+        """Whether an update waits for a user's decision, or will after its canaries."""
         update = self.update
-        return (
-            update is not None
-            and not update.back
-            and (update.canary > 0 or update.state is UpdateState.HALTED)
-        )
+        if update is None or update.back:
+            return False
+        return update.canary > 0 or update.state is UpdateState.HALTED
 
     @cached_property
     def held_back(self) -> frozenset[str]:
-        """The allocations whose turn is put off: beyond the canaries of an update, or all once it has halted.
+        """The allocations that must not be replaced yet: all but an update's canaries, or all once it has halted.
 
-        After the launch only an update replaces what works. So what one could not take back stays until the next.
+        After the launch, only an update replaces working instances. Those that a failed rollback left outdated
+        therefore stay until the next update.
         """
         if (update := self.update) is None:
             kept = (
@@ -273,17 +270,15 @@ class DeploymentFacts:
             )
         if not self.pausing:
             return frozenset()
-        first = (
-            ()
-            if update.state is UpdateState.HALTED
-            else choose_canaries(update.other, self.version, update.canary)
-        )
         gone = {name for name, instance in self.current.items() if instance.retired or instance.paused}
-        return frozenset(self.version.keys() - gone - set(first))
+        held_back = frozenset(self.version.keys() - gone)
+        if update.state is UpdateState.HALTED:
+            return held_back
+        return held_back.difference(choose_canaries(update.other, self.version, update.canary))
 
     @cached_property
     def held_back_machines(self) -> Mapping[str, MachineFacts]:
-        """The machine of each ensemble node of which a running allocation is held back. It has no successor."""
+        """The machine of each ensemble node with a running allocation that is held back, and so has no successor."""
         held = (
             instance
             for name, instance in self.current.items()
@@ -304,29 +299,22 @@ class DeploymentFacts:
         return tuple(instance for instance in later if not self.is_outdated(instance))
 
     def resolve_update_policy(self, name: str) -> UpdateSpec:
-        """Return how the instances of an allocation are replaced now."""
+        """Return the policy for replacing an allocation's instances, which may differ during a rollback."""
         return self.version[name].resolve_update_policy(back=self.update is not None and self.update.back)
 
     @cached_property
     def unprepared_nodes(self) -> frozenset[str]:
         """The ensemble nodes with an allocation that is missing, or whose new instance is not prepared."""
         new = (instance for instance in self.instances if instance.new and not self.is_outdated(instance))
-        return frozenset(
-            (
-                *self.list_ensemble_nodes(self.missing),
-                *(instance.node for instance in new if not self.is_prepared(instance)),
-            )
-        )
+        unprepared = frozenset(instance.node for instance in new if not self.is_prepared(instance))
+        return unprepared.union(self.list_ensemble_nodes(self.missing))
 
     def is_outdated(self, instance: Instance) -> bool:
-        """Say whether the wanted version has something else, or nothing, under the name of an instance.
-
-        An instance that has to move counts as outdated, too.
-        """
-        wanted = self.version.get(instance.name)
-        return self.job is None and (
-            wanted is None or wanted.hash != instance.hash or self.is_misplaced(instance)
-        )
+        """Return whether the desired version changes or removes an instance, or a move has to replace it."""
+        if self.job is not None:
+            return False  # only the orchestrator compares versions
+        desired = self.version.get(instance.name)
+        return desired is None or desired.hash != instance.hash or self.is_misplaced(instance)
 
     @property
     def move(self) -> MoveFacts | None:
@@ -334,30 +322,31 @@ class DeploymentFacts:
         return self.update.move if self.update else None
 
     def is_misplaced(self, instance: Instance) -> bool:
-        """Say whether a move has to replace an instance. What had ended before it stays as it is."""
-        if (
-            self.update is None
-            or self.move is None
-            or (origin := self.move.origins.get(instance.node)) is None
-        ):
+        """Return whether a move has to replace an instance. Instances that ended before the move are left alone."""
+        if self.update is None or self.move is None:
+            return False
+        origin = self.move.origins.get(instance.node)
+        if origin is None:
             return False
         if self.update.back:
             return instance.machine.id != origin.id and instance.status is not AllocationStatus.COMPLETED
         return instance.machine.id == origin.id and (instance.live or instance.active or instance.paused)
 
     def is_serving(self, name: str) -> bool:
-        """Say whether the instance that the id of an allocation means is to run."""
+        """Return whether the current instance of an allocation is serving or resuming."""
         instance = self.current.get(name)
         return instance is not None and instance.phase in (Phase.SERVING, Phase.RESUMING)
 
     def is_confirmed(self, instance: Instance) -> bool:
-        """Say whether the site of an instance knows its wish."""
+        """Return whether the site of an instance has acknowledged its desired state."""
         return not instance.site or self.parts[instance.site].observed_generation >= instance.generation
 
     def is_unreachable(self, instance: Instance) -> bool:
-        """Say whether the node or the site of an instance does not answer."""
+        """Return whether the node or the site of an instance is unreachable."""
         machine = instance.machine
-        return bool(self.parts[machine.site].lost_at if machine.site else machine.lost_at or machine.offline)
+        if machine.site:
+            return self.parts[machine.site].lost_at is not None
+        return machine.lost_at is not None or machine.offline
 
     def find_offline_time(self, instance: Instance) -> datetime | None:
         """Return since when the node or the site of an instance is offline; None if neither is."""
@@ -372,11 +361,11 @@ class DeploymentFacts:
         return {name: instance for name, instance in self.current.items() if instance.checkpoint_due}
 
     def is_on_legacy_site(self, instance: Instance) -> bool:
-        """Say whether an instance is on a site that cannot change a part."""
+        """Return whether an instance is on a site that cannot change a part."""
         return bool(instance.site) and self.parts[instance.site].whole
 
     def is_prepared(self, instance: Instance) -> bool:
-        """Say whether only its start remains. A site that cannot change a part gives just its commit beforehand."""
+        """Return whether an instance is ready to start. A legacy site cannot prepare, so its commit is enough."""
         return instance.phase is Phase.STANDING_BY and (instance.prepared or self.is_on_legacy_site(instance))
 
     def list_ensemble_nodes(self, names: tuple[str, ...]) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""Tells what `reconcile` would do with a deployment, and what it waits for. It is pure, and decides nothing."""
+"""Predicts what `reconcile` would do with a deployment, and describes what it waits for. It has no side effects."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ def forecast_launch_actions(
     sites: Mapping[str, PartFacts],
     now: datetime,
 ) -> Iterator[Action]:
-    """Yield the actions of a launch with these bids, if every node then does what it is asked.
+    """Yield the actions of a launch with these bids, assuming that every action succeeds.
 
-    `standbys` has the machines for those of each ensemble node, `levels` the level of each allocation, and `sites` the
-    parts that a commit would open.
+    `standbys` holds the standby machines of each ensemble node, `levels` the start level of each allocation, and
+    `sites` the parts that a commit would open.
     """
     for _ in range(STEPS_MAX):
         plan = reconcile(facts, now)
@@ -71,10 +71,10 @@ def _build_held_instances(
         Instance(
             key=f"{name}~{facts.round}",
             name=name,
-            node=(wanted := facts.version[name]).node,
-            machine=commit.machines[wanted.node],
+            node=facts.version[name].node,
+            machine=commit.machines[facts.version[name].node],
             round=facts.round,
-            hash=wanted.hash,
+            hash=facts.version[name].hash,
             level=levels[name],
             desired=Desired.HOLD,
             current=not commit.standby,
@@ -85,13 +85,14 @@ def _build_held_instances(
 
 
 def _simulate_success(facts: DeploymentFacts) -> DeploymentFacts:
-    """Return the facts once all that was asked for has happened. A queued deployment's turn cannot be foreseen."""
+    """Return the facts after all pending requests have succeeded. A queued deployment stays queued."""
 
     def advance_instance(instance: Instance) -> Instance:
         if instance.desired is Desired.STANDBY:
             return replace(instance, prepared=True)
-        starts = instance.begun or (instance.site and instance.desired is Desired.RUN)
-        return replace(instance, status=AllocationStatus.RUNNING) if starts else instance
+        return (
+            replace(instance, status=AllocationStatus.RUNNING) if _is_start_requested(instance) else instance
+        )
 
     return replace(
         facts,
@@ -105,8 +106,12 @@ def _simulate_success(facts: DeploymentFacts) -> DeploymentFacts:
     )
 
 
+def _is_start_requested(instance: Instance) -> bool:
+    return instance.begun or (bool(instance.site) and instance.desired is Desired.RUN)
+
+
 def describe_pending_conditions(facts: DeploymentFacts, now: datetime) -> Iterator[str]:
-    """Yield what has to happen outside the engine before it can go on."""
+    """Yield what has to happen outside the engine before it can continue."""
     if facts.ended:
         return
     if facts.missing and facts.desired is Desired.RUN:
@@ -115,10 +120,11 @@ def describe_pending_conditions(facts: DeploymentFacts, now: datetime) -> Iterat
     yield from (f"a place for a standby of {node}" for node in standby.count_missing_standbys(facts))
     yield from (f"the restore of the volumes of {node}" for node in facts.recoveries)
     yield from (f"the end of {predecessor}" for predecessor in facts.predecessors if predecessor.stopping)
-    for template, instances in group_instances(
+    by_template = group_instances(
         facts.live,
         lambda instance: _describe_pending_step(instance) or _describe_pending_trial(facts, instance, now),
-    ).items():
+    )
+    for template, instances in by_template.items():
         if template:
             yield template.format(format_instance_names(instances))
     if facts.update is not None and facts.update.state in DECISIONS:
@@ -135,30 +141,27 @@ def describe_pending_conditions(facts: DeploymentFacts, now: datetime) -> Iterat
 
 
 def _describe_pending_step(instance: Instance) -> str:
-    """Return what is awaited of a live instance, with `{}` for its name; "" if nothing is."""
+    """Describe the next event expected of a live instance, with `{}` for its name; "" if there is none."""
     if not instance.active:
         return "the end of {}"
     if instance.desired is Desired.STANDBY:
         return "" if instance.prepared else "the preparation of {}"
     if instance.status is AllocationStatus.PENDING:
-        return (
-            "the start of {}" if instance.begun or (instance.site and instance.desired is Desired.RUN) else ""
-        )
+        return "the start of {}" if _is_start_requested(instance) else ""
     if instance.ready:
         return ""
     return "the completion of {}" if instance.awaited_to_end else "a passed health check of {}"
 
 
 def _describe_pending_trial(facts: DeploymentFacts, instance: Instance, now: datetime) -> str:
-    """Return what an update awaits of an instance that is ready, with `{}` for its name; "" if nothing."""
+    """Describe why an update still waits for a ready instance, with `{}` for its name; "" if it does not."""
     if instance.status is not AllocationStatus.RUNNING or instance not in facts.primaries.on_trial:
         return ""
     policy = facts.resolve_update_policy(instance.name)
     if not rollout.has_passed_trial(facts, instance, now):
         return "the readiness of {}"
-    if any(other.new for other in facts.primaries.on_trial) and not rollout.has_passed_trial(
-        facts, instance, now, policy.delay_s
-    ):
+    others_wait = any(other.new for other in facts.primaries.on_trial)
+    if others_wait and not rollout.has_passed_trial(facts, instance, now, policy.delay_s):
         return "the end of the delay after {}"
     monitored = rollout.has_passed_trial(facts, instance, now, rollout.compute_monitoring_s(facts, instance))
     return "" if monitored else "the end of the monitoring of {}"

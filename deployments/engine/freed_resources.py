@@ -36,7 +36,7 @@ def handle_freed_resources(node: Node) -> None:
 
 
 def handle_freed_remote_capacity(node_id: UUID) -> None:
-    """Let the first in the queue ask for bids at once: work of this site has left room on another site."""
+    """Let the head of the queue request bids at once, because this site's work has freed capacity on another site."""
     for deployment_id in queue.select_first_for_rebid(node_id):
         deployment_advance(deployment_id, has_room=True)
 

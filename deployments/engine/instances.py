@@ -1,6 +1,6 @@
-"""Changes the wishes of instances in their rows: for a plan, for a person, or for the orchestrator of a job.
+"""Writes the desired state of instances, on behalf of a plan, a user or a job's orchestrator.
 
-The caller holds the lock of the deployment's row.
+The caller holds the deployment's row lock.
 """
 
 from __future__ import annotations
@@ -40,26 +40,26 @@ Status = Allocation.Status
 
 
 def request_preparation(rows: QuerySet[Allocation]) -> None:
-    """Let instances stand by, and wake the workers that prepare those of this site."""
+    """Set instances to STANDBY, and wake the workers that prepare the local ones."""
     rows.update(desired=Desired.STANDBY)
     local = list(rows.filter(node__site="").values_list("pk", "node", "deployment"))
-    clear_reservation_expiry([key for key, _, _ in local])  # nobody knows how long they wait for their turn
+    clear_reservation_expiry([key for key, _, _ in local])  # they may stand by indefinitely
     wake_nodes((node_id, deployment_id) for _, node_id, deployment_id in local)
 
 
 def run_beside_predecessors(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
-    """Let instances run, while those that they replace go on serving."""
+    """Set instances to RUN while their predecessors continue to serve."""
     _link_predecessors(deployment, rows)
     rows.update(desired=Desired.RUN)
 
 
 def mark_serving(rows: QuerySet[Allocation]) -> None:
-    """Let instances run and serve."""
+    """Set instances to RUN, and make them the current instances of their allocations."""
     rows.update(desired=Desired.RUN, current=True)
 
 
 def switch_over(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
-    """Let instances serve in the place of those before them."""
+    """Retire the predecessors of these instances, and let the instances serve instead."""
     predecessors = Allocation.objects.filter(pk__in=_link_predecessors(deployment, rows))
     predecessors.update(current=False, desired=Desired.RETIRE)
     mark_serving(rows)
@@ -69,22 +69,22 @@ def switch_over(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
 
 
 def _link_predecessors(deployment: Deployment, rows: QuerySet[Allocation]) -> list[str]:
-    """Note which instances these replace, and continue their count of attempts; return their keys."""
+    """Link instances to those that they replace, and continue the attempt count; return the predecessors' keys."""
     keys = []
     for row in rows.filter(current=False).select_related("node").defer("spec"):
         if predecessor := deployment.allocations.filter(name=row.name).defer("spec").first():
             keys.append(predecessor.pk)
-            # Another site counts by itself, and its report of an end with a lower number would be ignored.
-            attempt = (
-                row.attempt if row.node.site or row.execution_id else max(row.attempt, predecessor.attempt)
-            )
+            attempt = row.attempt
+            # Another site keeps its own count. Raising ours would make its reports look stale.
+            if not row.node.site and not row.execution_id:
+                attempt = max(attempt, predecessor.attempt)
             Allocation.objects.filter(pk=row.pk).update(replaces=predecessor, attempt=attempt)
             inherit_checkpoint(deployment, row, predecessor)
     return keys
 
 
 def inject_peer_addresses(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
-    """Give new instances of this site the addresses of the others, and note what they leave behind."""
+    """Give new local instances the addresses of the others, and report data that stays on their old machines."""
     ensemble = load_scaled_ensemble(deployment)
     # Instances on one node find each other by name; those on several need each other's addresses.
     if len(ensemble.nodes) > 1 and deployment.allocations.order_by().values("node").distinct().count() > 1:
@@ -103,13 +103,15 @@ def _knows_several_nodes() -> bool:
 
 def inject_environment(rows: QuerySet[Allocation], values: Mapping[str, str]) -> None:
     """Add variables to the environment of instances that have not started."""
-    for row in rows if values else ():
+    if not values:
+        return
+    for row in rows:
         spec = add_default_environment(load_version_ensemble(row.version_id).allocations[row.name], values)
         Allocation.objects.filter(pk=row.pk).update(spec=spec.document())
 
 
 def resume_ended(deployment: Deployment, rows: QuerySet[Allocation], now: datetime) -> None:
-    """Ask for the next attempts of ended instances. Raise Refusal with every reason if a node here has no room."""
+    """Request the next attempts of ended instances. Raise Refusal with all reasons if local capacity is lacking."""
     instances = list(rows.select_related("node"))
     local = [row for row in instances if not row.node.site]
     require_kept_files_fit(local)
@@ -142,13 +144,13 @@ def resume_paused(deployment: Deployment, rows: QuerySet[Allocation], now: datet
 def request_stop(
     deployment: Deployment, rows: QuerySet[Allocation], desired: Desired, reason: str, now: datetime
 ) -> None:
-    """Ask to stop or retire instances, on this site or another."""
+    """Request that instances stop or retire, on this site or another."""
     request_instances_stop(rows, desired, reason)
     push_desired_to_parts(deployment, set(rows.values_list("node__site", flat=True)), desired, now, rows)
 
 
 def request_next_attempt(deployment: Deployment, row: Allocation, reason: str, now: datetime) -> None:
-    """Ask for the next attempt of an instance. The engine gives room to one that has ended."""
+    """Request the next attempt of an instance. If it has ended, the engine commits capacity for it again."""
     rows = Allocation.objects.filter(pk=row.pk)
     if row.interruption or row.checkpoint:
         clear_interruption(rows)
@@ -158,9 +160,8 @@ def request_next_attempt(deployment: Deployment, row: Allocation, reason: str, n
             push_desired_to_parts(deployment, {row.node.site}, Desired.RUN, now, rows)
         return
     request_attempt_restart(row, reason)
-    # Instances that share its network lose that, and restart with it.
+    # Instances that share its network lose their connectivity, so they restart too.
     names = list_network_sharers(load_scaled_ensemble(deployment), [row.name])
-    for other in deployment.allocations.filter(~STOPPING, name__in=names, status=Status.RUNNING).defer(
-        "spec"
-    ):
+    sharers = deployment.allocations.filter(~STOPPING, name__in=names, status=Status.RUNNING)
+    for other in sharers.defer("spec"):
         request_attempt_restart(other, reason)

@@ -1,4 +1,4 @@
-"""Keeps the private network in step with the instances. The network decides only one thing: that new ones wait."""
+"""Keeps the private network of a deployment in sync with its instances."""
 
 from __future__ import annotations
 
@@ -14,12 +14,15 @@ from deployments.rules.states import Desired
 
 
 def sync_private_network(deployment: Deployment, facts: DeploymentFacts, now: datetime) -> SubnetOutcome:
-    """Write the next plan of the network, and tell the sites. A deployment on one machine costs no query."""
+    """Update the private network's plan, and notify the sites. A deployment on one machine costs no query.
+
+    The result affects the engine in one way only: new instances may have to wait for the network.
+    """
     if facts.job is not None:
         if facts.ended:
             accept_network_plan(deployment, None, now)
         return SubnetOutcome()
-    # An instance that stops may still need the others, so the network stays as it is until the end.
+    # A stopping instance may still need the others, so the network stays unchanged until all have ended.
     stopping = facts.desired is Desired.STOP and not facts.ended
     if stopping or not (deployment.has_subnet or _may_need_subnet(deployment, facts)):
         return SubnetOutcome()
@@ -30,5 +33,7 @@ def sync_private_network(deployment: Deployment, facts: DeploymentFacts, now: da
 
 def _may_need_subnet(deployment: Deployment, facts: DeploymentFacts) -> bool:
     machines = {instance.machine.id for instance in facts.live}
-    ensemble = find_readable_ensemble(deployment.version_id) if len(machines) == 1 else None
-    return len(machines) > 1 or bool(ensemble and ensemble.subnet_join)
+    if len(machines) != 1:
+        return len(machines) > 1
+    ensemble = find_readable_ensemble(deployment.version_id)
+    return bool(ensemble and ensemble.subnet_join)

@@ -1,6 +1,6 @@
-"""Reads the facts of a deployment from its rows. The caller holds the lock of the deployment's row.
+"""Loads the facts of a deployment from the database. The caller holds the deployment's row lock.
 
-Each start of an instance leads here, so the usual case costs one query. The others are made only where they can matter.
+This runs whenever an instance starts, so the usual case costs one query. Other facts are loaded only when needed.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ COLUMNS: Final = (
 def load_deployment_facts(
     deployment: Deployment, now: datetime, bidding: BiddingState = None
 ) -> DeploymentFacts:
-    """Return the facts of a deployment. `bidding` is what this transaction has learned of its bids."""
+    """Return the facts of a deployment. `bidding` is the bidding state reached in this transaction."""
     return load_facts_in_bulk({deployment: bidding}, now)[0]
 
 
@@ -90,12 +90,8 @@ def load_facts_in_bulk(biddings: Mapping[Deployment, BiddingState], now: datetim
     replaced = Q(current=False, desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL)
     rows: dict[str, list[Any]] = {deployment.pk: [] for deployment in biddings}
     if rows:
-        kept = (
-            models.Allocation.objects.filter(deployment__in=list(rows))
-            .exclude(replaced)
-            .order_by("level", "pk")
-        )
-        for row in kept.values_list(*COLUMNS, *MACHINE_COLUMNS, named=True):
+        instances = models.Allocation.objects.filter(deployment__in=list(rows)).exclude(replaced)
+        for row in instances.order_by("level", "pk").values_list(*COLUMNS, *MACHINE_COLUMNS, named=True):
             rows[row.deployment_id].append(row)
     return [
         _build_facts(deployment, rows[deployment.pk], bidding, now)
@@ -108,9 +104,13 @@ def _build_facts(
 ) -> DeploymentFacts:
     version, unreadable = _load_desired_version(deployment)
     instances = tuple(_build_instances(deployment, rows, version, now))
-    # A first round that has placed something here has left no part without instances.
-    may_have_parts = deployment.attempt > bool(instances) or any(instance.site for instance in instances)
+    # Skip the query if there was no round yet, or a single round that placed only local instances.
+    known_rounds = 1 if instances else 0
+    may_have_parts = deployment.attempt > known_rounds or any(instance.site for instance in instances)
     parts = _load_parts(deployment, now) if may_have_parts and not deployment.site else {}
+    may_move = any(instance.notice or instance.interruption for instance in instances)
+    has_unready = any(map(_is_unready, instances))
+    has_problem = any(map(_has_problem, instances))
     facts = DeploymentFacts(
         id=deployment.pk,
         desired=Desired(deployment.desired),
@@ -121,9 +121,7 @@ def _build_facts(
         job=_load_job(deployment, now) if deployment.site else None,
         predecessors=load_predecessor_facts(deployment),
         update=load_update_facts(deployment),
-        moved_at=find_last_move_time(deployment)
-        if any(instance.notice or instance.interruption for instance in instances)
-        else None,
+        moved_at=find_last_move_time(deployment) if may_move else None,
         status=Status(deployment.status),
         reason=deployment.reason,
         reasons=tuple(deployment.reasons),
@@ -144,19 +142,15 @@ def _build_facts(
         forbidden=unreadable or explain_lost_permission(deployment),
         stalled=describe_stall_after_restart(deployment, now),
         awake_at=find_listening_start() if parts else None,
-        unwaited=load_non_blocking_allocations(deployment)
-        if any(map(_is_unready, instances))
-        else NonBlockingAllocations(),
-        trouble=DeploymentProblem(*find_worst_problem(deployment))
-        if any(map(_has_problem, instances))
-        else DeploymentProblem(),
+        unwaited=load_non_blocking_allocations(deployment) if has_unready else NonBlockingAllocations(),
+        trouble=DeploymentProblem(*find_worst_problem(deployment)) if has_problem else DeploymentProblem(),
     )
-    if facts.launching and (
-        now > deployment.deadline_at or any(instance.cause in ENDED_BY_PROVIDER for instance in instances)
-    ):
-        begun = load_last_start_time(deployment)
-        ended = deployment.instances.filter(reason__in=ENDED_BY_PROVIDER, created_at__gte=begun)
-        facts = replace(facts, begun_at=begun, setbacks=ended.order_by().values("round").distinct().count())
+    ended_by_provider = any(instance.cause in ENDED_BY_PROVIDER for instance in instances)
+    if facts.launching and (now > deployment.deadline_at or ended_by_provider):
+        started_at = load_last_start_time(deployment)
+        ended = deployment.instances.filter(reason__in=ENDED_BY_PROVIDER, created_at__gte=started_at)
+        ended_rounds = ended.order_by().values("round").distinct().count()
+        facts = replace(facts, begun_at=started_at, setbacks=ended_rounds)
     if facts.waking and (sleeper := find_offline_sleeper(deployment)):
         facts = replace(facts, offline_reason=sleeper.describe())
     if facts.groups and any(instance.status is AllocationStatus.FAILED for instance in instances):
@@ -169,13 +163,13 @@ def _build_facts(
 
 
 def _load_group_failures(deployment: Deployment, facts: DeploymentFacts) -> dict[str, tuple[datetime, ...]]:
-    """Return when each run of a group has failed. Its copies are placed in one round."""
+    """Return when each run of each group failed. The replicas of one run share their bidding round."""
     failed = deployment.instances.filter(
         status=AllocationStatus.FAILED,
         version=deployment.version_id,
         ended_at__gte=load_last_start_time(deployment),
     ).exclude(reason__in={*MACHINE_CAUSES, *ENDED_BY_PROVIDER, Cause.NODE_LOST})
-    # The peers of a replica that was evicted, or whose card has failed, are not to blame either.
+    # A run does not count as failed if one of its replicas was evicted or lost its GPU.
     excused = deployment.instances.filter(Q(reason=Cause.GPU_FAILED) | Q(interruption__in=EVICTIONS))
     failed = failed.exclude(round__in=excused.values("round"))
     runs = failed.order_by().values("round").annotate(at=Min("ended_at")).order_by("at")
@@ -186,12 +180,12 @@ def _load_group_failures(deployment: Deployment, facts: DeploymentFacts) -> dict
 
 
 def _load_desired_version(deployment: Deployment) -> tuple[Mapping[str, DesiredAllocation], str]:
-    """Return the wanted version, or nothing and why it cannot be read. Such a deployment can still fail or stop."""
+    """Return the desired version and an error text. If it is unreadable, the deployment can still fail or stop."""
     try:
         return load_scaled_allocations(deployment), ""
     except ValueError as error:
         if not deployment.stopping and (deployment.running_at or deployment.status == Status.UPDATING):
-            raise  # an empty version would retire what runs
+            raise  # an empty version would retire the running instances
         return {}, f"its ensemble cannot be read: {error}"
 
 
@@ -199,10 +193,10 @@ def _build_instances(
     deployment: Deployment, rows: Sequence[Any], version: Mapping[str, DesiredAllocation], now: datetime
 ) -> Iterator[Instance]:
     columns = {row.node_id: row[len(COLUMNS) :] for row in rows}
-    # A node that is away gets locked. All do that in the same order, or two deployments could deadlock.
+    # `_build_machine` locks lost and offline nodes. Sorting gives all deployments one lock order, to avoid deadlocks.
     machines = {key: _build_machine(deployment, key, columns[key], now) for key in sorted(columns)}
-    if awaited := {row.node_id for row in rows if row.evicted}:
-        for key in Node.objects.filter(pk__in=awaited, onboarding=None).values_list("pk", flat=True):
+    if evicting_nodes := {row.node_id for row in rows if row.evicted}:
+        for key in Node.objects.filter(pk__in=evicting_nodes, onboarding=None).values_list("pk", flat=True):
             machines[key] = replace(machines[key], offboarded=True)
     if rows and rows[0].owner__kind == Identity.Kind.PEER:
         for key, pause in find_evicting_pauses(deployment, now).items():
@@ -229,7 +223,7 @@ def _build_instances(
             gap=row.gap,
             notice=row.must_leave,
             uncovered=row.contract__ends_at is not None and row.contract__ends_at <= now,
-            # No instance outlives its contract, so it had better leave in time.
+            # An instance cannot outlive its contract, so it must be free to move before that ends.
             bound_to_machine=wanted is not None and wanted.bound_to_machine and not contract_ends,
             evicted=bool(row.evicted),
             interruption=row.interruption and Interruption(row.interruption),
@@ -263,9 +257,10 @@ def _build_machine(deployment: Deployment, key: UUID, columns: Sequence[Any], no
         locked = Node.objects.select_for_update(no_key=True).filter(pk=key)
         lost_at, left_at = locked.values_list("lost_at", "left_at").get()
     node = Node.objects.get(pk=key) if left_at else None
-    offline = (
-        left_at is not None and key != get_leader_node().pk
-    )  # a leader that starts stops its instances itself
+    # The leader never counts as offline, because it stops its own instances when it starts.
+    offline = left_at is not None and key != get_leader_node().pk
+    drain_expired = vacate_by is not None and vacate_by <= now
+    outside_guest_hours = bool(hours) and not is_within_hours(hours, now)
     return MachineFacts(
         id=key,
         name=name,
@@ -276,8 +271,7 @@ def _build_machine(deployment: Deployment, key: UUID, columns: Sequence[Any], no
         removed=node is not None and node.removed_at is not None,
         moves_services=vacating and vacate_by is None,
         draining=draining_at is not None,
-        reclaimed=(vacate_by is not None and vacate_by <= now)
-        or (bool(hours) and not is_within_hours(hours, now) and is_guest(hours, deployment.owner.did)),
+        reclaimed=drain_expired or (outside_guest_hours and is_guest(hours, deployment.owner.did)),
     )
 
 
@@ -295,10 +289,15 @@ def _has_problem(instance: Instance) -> bool:
 
 def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
     names = SiteNames()
-    return {
-        row.site: PartFacts(
+    parts = {}
+    for row in deployment.parts.order_by("pk"):
+        name = names.name(row.site)
+        downtime_s = 0.0
+        if row.lost_at and not row.offline_limit_s:
+            downtime_s = measure_downtime_s(row.lost_at, now)
+        parts[row.site] = PartFacts(
             site=row.site,
-            name=(name := names.name(row.site)),
+            name=name,
             whole=row.whole,
             state=PartState(row.state),
             generation=row.generation,
@@ -309,9 +308,7 @@ def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
             lost_at=row.lost_at,
             left_at=row.left_at,
             offline_limit_s=row.offline_limit_s,
-            downtime_s=measure_downtime_s(row.lost_at, now)
-            if row.lost_at and not row.offline_limit_s
-            else 0.0,
+            downtime_s=downtime_s,
             stop_asked_at=row.stop_asked_at,
             tries=row.tries,
             trouble=row.trouble,
@@ -319,8 +316,7 @@ def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
             refusal_lines=parse_refusal_reasons(row.problem, name),
             abandoned=_find_abandonment_reason(deployment, row, name, now) if row.lost_at else "",
         )
-        for row in deployment.parts.order_by("pk")
-    }
+    return parts
 
 
 def _find_abandonment_reason(deployment: Deployment, part: models.Part, name: str, now: datetime) -> str:
@@ -328,9 +324,8 @@ def _find_abandonment_reason(deployment: Deployment, part: models.Part, name: st
         return str(part.problem["parted"])
     if part.site in get_site_context().ended:
         return f"this site has ended its agreement with {name}"
-    if list_worker_restarts(
-        deployment.orchestrator_id, part.heard_at, NUMBERS.restore_running_s, now
-    ).exists():
+    restarts = list_worker_restarts(deployment.orchestrator_id, part.heard_at, NUMBERS.restore_running_s, now)
+    if restarts.exists():
         return f"{name} has been silent since {part.heard_at:%Y-%m-%d %H:%M} UTC"
     return ""
 
@@ -352,7 +347,7 @@ def _load_job(deployment: Deployment, now: datetime) -> JobFacts:
 
 
 def load_predecessor_facts(deployment: Deployment) -> tuple[Predecessor, ...]:
-    """Return the unfinished deployments that one replaces."""
+    """Return the unfinished deployments that this deployment replaces."""
     if not deployment.predecessors:
         return ()
     whole = models.Part.objects.filter(deployment=OuterRef("pk"), whole=True).exclude(state=PartState.ENDED)
@@ -372,10 +367,7 @@ def _add_round_facts(deployment: Deployment, facts: DeploymentFacts) -> Deployme
     if last is None:
         return facts
     asked_at, number, decided, sought = last
-    is_open_round = number == deployment.attempt and not decided
-    return replace(
-        facts,
-        asked_at=asked_at,
-        sought=sought,
-        bidding=facts.bidding or (RoundOpen() if is_open_round else None),
-    )
+    bidding = facts.bidding
+    if bidding is None and number == deployment.attempt and not decided:
+        bidding = RoundOpen()
+    return replace(facts, asked_at=asked_at, sought=sought, bidding=bidding)

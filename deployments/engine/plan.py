@@ -32,7 +32,7 @@ class Action:
 
 @dataclass(frozen=True, slots=True)
 class InstanceAction(Action):
-    """An action on instances. A changed wish reaches another site with the next generation of its part."""
+    """An action on instances. Another site gets their new desired state with the next generation of its part."""
 
     instances: tuple[Instance, ...]
 
@@ -48,37 +48,37 @@ class InstanceAction(Action):
 
 
 class Prepare(InstanceAction):
-    """Get everything that can fail before they run: image or build, files, secrets."""
+    """Fetch or build the image, files and secrets, so that failures show before the instances run."""
 
     verb = "prepare"
 
 
 class RunBeside(InstanceAction):
-    """Let them run beside the instances before them, which go on serving."""
+    """Run the instances beside their predecessors, which continue to serve."""
 
     verb = "try"
 
 
 class SwitchOver(InstanceAction):
-    """Let them run, and take the place of the instances before them."""
+    """Run the instances, and let them serve instead of their predecessors."""
 
     verb = "switch over to"
 
 
 class ActivateStandby(InstanceAction):
-    """Let spare instances be the new ones of their allocations."""
+    """Turn spare instances into the new instances of their allocations."""
 
     verb = "call up the standby of"
 
 
 class Start(InstanceAction):
-    """Ask for their first attempt on a node of this site."""
+    """Request the first attempt of instances on a node of this site."""
 
     verb = "start"
 
 
 class Resume(InstanceAction):
-    """Give ended instances room and another attempt, where they were."""
+    """Commit capacity for ended instances on their old machines, and request another attempt."""
 
     verb = "start again"
 
@@ -91,44 +91,44 @@ class EndAction(InstanceAction):
 
 
 class Stop(EndAction):
-    """Stop them. Somebody may start them again."""
+    """Stop the instances. They can be started again."""
 
     verb = "stop"
 
 
 class Evict(Stop):
-    """Stop them until their machine takes them again."""
+    """Stop the instances until their machine is available again."""
 
     verb = "evict"
 
 
 class Retire(EndAction):
-    """Stop them for good. An allocation without another instance is then missing, and is placed."""
+    """Stop the instances permanently. An allocation that is left without an instance is placed again."""
 
     verb = "retire"
 
 
 class Drop(Retire):
-    """Retire them, and take their allocations off the deployment."""
+    """Retire the instances, and remove their allocations from the deployment."""
 
     verb = "remove"
 
 
 class Discard(InstanceAction):
-    """Forget instances that only held room."""
+    """Delete instances that only reserved capacity."""
 
     verb = "give up the room of"
 
 
 class LiftLease(InstanceAction):
-    """Let them run on even if their site hears nothing of this one."""
+    """Let the instances keep running even if their site loses contact with this one."""
 
     verb = "lift the lease of"
 
 
 @dataclass(frozen=True, slots=True)
 class WriteOff(InstanceAction):
-    """Count them as ended, although their node has not said so."""
+    """Mark the instances as ended, although their node has not confirmed it."""
 
     verb = "write off"
     cause: Cause
@@ -148,24 +148,24 @@ class SiteAction(Action):
 
 
 class MarkLost(SiteAction):
-    """Count the site as lost: its leases are certainly over."""
+    """Mark the site as lost: its leases have certainly expired."""
 
     verb = "count as lost"
 
 
 class ReleasePart(SiteAction):
-    """Tell the site that nothing is wanted of it any more."""
+    """Notify the site that its part is no longer needed."""
 
     verb = "release"
 
 
 @dataclass(frozen=True, slots=True)
 class PlacementAction(Action):
-    """An action on allocations that need an instance. `machines` has the machine of some of their ensemble nodes."""
+    """An action on allocations that need an instance. `machines` maps ensemble nodes to machines, where known."""
 
     names: tuple[str, ...]
     machines: Mapping[str, MachineFacts]
-    standby: str = ""  # the ensemble node whose standby the instances are
+    standby: str = ""  # set if the instances are a standby of this ensemble node
 
     @property
     def subject(self) -> str:
@@ -174,42 +174,42 @@ class PlacementAction(Action):
 
 
 class RequestBids(PlacementAction):
-    """Begin a bidding round, or decide the open one. An ensemble node with a machine stays there."""
+    """Start a bidding round, or decide the open one. Ensemble nodes in `machines` are pinned to their machine."""
 
     verb = "ask for bids for"
 
 
 class Commit(PlacementAction):
-    """Create instances on the machines that have won, which hold their room."""
+    """Create instances on the winning machines, and reserve their capacity."""
 
     verb = "commit"
 
 
 @dataclass(frozen=True, slots=True)
 class Enqueue(Action):
-    """Wait in the queue; for `most_s` at most if the owner did not ask to wait."""
+    """Wait in the queue. `max_wait_s` limits the wait if the owner did not ask for queueing."""
 
     verb = "wait in the queue"
     lines: tuple[ReasonLine, ...]
-    most_s: float | None = None
+    max_wait_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Explain(Action):
-    """Tell the owner why something has no place."""
+    """Report to the owner why placement has not succeeded."""
 
     verb = "tell the owner"
     lines: tuple[ReasonLine, ...] = ()
 
 
 class AllowQueueing(Action):
-    """Let an evicted launch wait in the queue, and give it its time again."""
+    """Let an evicted launch wait in the queue, and renew its deadline."""
 
     verb = "wait for capacity"
 
 
 class Suspend(Action):
-    """Stop the whole deployment without a failure. A use, or its orchestrator, starts it again."""
+    """Stop the whole deployment without failing it. The next use, or its orchestrator, starts it again."""
 
     verb = "suspend"
 
@@ -222,7 +222,7 @@ class StopPredecessors(Action):
 
 @dataclass(frozen=True, slots=True)
 class UpdateAction(Action):
-    """Give the update another state. `failed` is the instance that did not get ready."""
+    """Change the state of the update. `failed` is the instance that did not become ready."""
 
     state: UpdateState
     lines: tuple[ReasonLine, ...] = ()
@@ -230,13 +230,13 @@ class UpdateAction(Action):
 
 
 class PauseUpdate(UpdateAction):
-    """Replace nothing more until somebody decides."""
+    """Stop replacing instances until a user decides how to continue."""
 
     verb = "pause"
 
 
 class RollBack(UpdateAction):
-    """Want the version before the update again."""
+    """Make the previous version the desired version again."""
 
     verb = "go back"
 
@@ -249,7 +249,7 @@ class FinishUpdate(UpdateAction):
 
 @dataclass(frozen=True, slots=True)
 class StartMove(Action):
-    """Begin an update that takes ensemble nodes away from these machines."""
+    """Start an update that moves ensemble nodes off the machines in `origins`."""
 
     verb = "move"
     origins: Mapping[str, MachineFacts]
@@ -261,7 +261,7 @@ class StartMove(Action):
 
 
 class CopyVolumes(Action):
-    """Begin to copy the volumes of a move, while they are in use."""
+    """Start copying the volumes of a move while they are still in use."""
 
     verb = "copy the volumes"
 
@@ -285,32 +285,32 @@ class RecoveryAction(Action):
 
 
 class RestoreVolumes(RecoveryAction):
-    """Begin to restore their newest backups where the new instances stand by."""
+    """Start restoring the newest backups on the machine where the new instances stand by."""
 
     verb = "restore the volumes of"
 
 
 class AdoptVolumes(RecoveryAction):
-    """Let the restored volumes take their place, and keep them under other names. There is no way back from here."""
+    """Replace the lost volumes with the restored ones, and rename the lost ones. This cannot be undone."""
 
     verb = "take the restored volumes for"
 
 
 class AbandonRestores(RecoveryAction):
-    """Delete what has been restored of them."""
+    """Delete the data that has been restored so far."""
 
     verb = "give up the restores of"
 
 
 class WidenPlacement(Action):
-    """Let the ensemble nodes that an update replaces as a whole have other machines."""
+    """Allow other machines for the ensemble nodes that an update replaces completely."""
 
     verb = "ask other machines"
 
 
 @dataclass(frozen=True, slots=True)
 class Fail(Action):
-    """Stop everything, and end as Failed. `given_back`: the orchestrator of this job shall place it again."""
+    """Stop everything, and end as Failed. With `given_back`, the job's orchestrator should place it again."""
 
     verb = "fail"
     lines: tuple[ReasonLine, ...] = ()
@@ -333,17 +333,18 @@ class StepPlan:
 
     @property
     def empty(self) -> bool:
-        """Whether there is nothing to do or to say."""
+        """Whether the plan has no actions and leaves the facts unchanged."""
         return not self.actions and self.expected is self.facts
 
     @property
     def placement_action(self) -> PlacementAction | None:
-        """Its action that asks for bids or commits them."""
-        return next(
-            (action for action in reversed(self.actions) if isinstance(action, PlacementAction)), None
-        )
+        """The last action that requests or commits bids, if any."""
+        for action in reversed(self.actions):
+            if isinstance(action, PlacementAction):
+                return action
+        return None
 
 
 def format_instance_names(instances: Iterable[Instance]) -> str:
-    """Return the names of instances as a list in a sentence."""
+    """Return the names of the instances, separated by commas."""
     return ", ".join(map(str, instances))

@@ -1,4 +1,4 @@
-"""The engine's plans for people: for an ensemble that is not submitted, and for a deployment. Writes nothing."""
+"""Previews the engine's plans for users, for an unsubmitted ensemble or a deployment. Writes nothing."""
 
 from __future__ import annotations
 

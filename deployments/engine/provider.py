@@ -1,7 +1,7 @@
-"""A provider takes what an orchestrator wants of it as the wishes of its job, and reconciles that like any deployment.
+"""The provider's side: stores an orchestrator's request as a job's desired state, and reconciles the job.
 
-Releases since 0.3 send the whole wanted part (`accept_part_request`). Earlier ones commit and start a part in two
-messages.
+Releases since 0.3 send the desired state of the whole part (`accept_part_request`). Earlier ones commit and start a
+part in two messages.
 """
 
 from __future__ import annotations
@@ -44,16 +44,17 @@ from deployments.spec.ensemble import parse_ensemble_document
 
 
 def accept_part_request(invoker: Identity, request: PartRequest, now: datetime) -> Deployment:
-    """Make a job what its orchestrator wants. A message of a generation that it has reached changes nothing.
+    """Apply the orchestrator's desired state to a job. A repeated or older generation changes nothing.
 
-    Raise Refusal, and change nothing, if a new instance cannot be committed. An instance that cannot start again fails.
+    Raise Refusal, and change nothing, if a new instance cannot be committed. An instance that cannot start again
+    fails.
     """
     ensemble = parse_ensemble_document(request.ensemble).require_ensemble() if request.ensemble else None
     with transaction.atomic():
         deployment, job = _lock_existing_job(invoker, request)
         if deployment is not None and job is not None and request.generation <= job.generation:
             return deployment
-        # A job that this site deletes counts as gone, although a worker has yet to take its rows away.
+        # A job that is marked for deletion counts as gone, even before a worker has deleted its rows.
         existing: set[tuple[str, int]] = set()
         if deployment is not None and not deployment.delete_wanted:
             existing = _apply_desired_states(invoker, deployment, request, now)
@@ -73,13 +74,12 @@ def accept_part_request(invoker: Identity, request: PartRequest, now: datetime) 
             over=False,
             person_name=request.person_name or ("" if rounds else F("person_name")),
         )
-        if deployment.completed_at is None and all(
-            instance.desired in states.UNWANTED for instance in request.instances
-        ):
+        nothing_wanted = all(instance.desired in states.UNWANTED for instance in request.instances)
+        if deployment.completed_at is None and nothing_wanted:
             request_deployment_stop(deployment, f"ended by {invoker}")
             deployment.desired = Desired.STOP
         if request.asleep or deployment.asleep_at:
-            # A job whose wake this site has refused has ended without a stop.
+            # If this site refused to wake the job, it has ended without being stopped.
             is_stopped = deployment.stopping or deployment.completed_at is not None
             deployment.asleep_at = now if request.asleep and is_stopped else None
             deployment.save(update_fields=["asleep_at"])
@@ -89,7 +89,7 @@ def accept_part_request(invoker: Identity, request: PartRequest, now: datetime) 
 
 
 def commit_legacy_job(invoker: Identity, request: CommitRequest, now: datetime) -> Deployment:
-    """Commit what was bid as a whole job; a repeated request changes nothing."""
+    """Commit a whole job for an orchestrator before 0.3; a repeated request changes nothing."""
     ensemble = parse_ensemble_document(request.ensemble).require_ensemble()
     if set(ensemble.nodes) != set(request.nodes):
         raise Refusal(
@@ -128,10 +128,10 @@ def start_legacy_job(invoker: Identity, request: AllocateRequest, now: datetime)
         deployment, job = jobs.get_job(invoker, request.ensemble_id, request.epoch, lock=True)
         rows = deployment.instances.filter(round=job.epoch)
         ending = deployment.stopping or deployment.status in states.TERMINAL
-        if rows.exclude(execution_id="").exists() or not (
-            ending or rows.filter(desired=Desired.HOLD).exists()
-        ):
-            return deployment
+        if rows.exclude(execution_id="").exists():
+            return deployment  # already started
+        if not ending and not rows.filter(desired=Desired.HOLD).exists():
+            return deployment  # already requested to start
         if ending or (job.committed_until is not None and job.committed_until < now):
             raise Refusal(
                 "commit_expired",
@@ -162,26 +162,28 @@ def _lock_existing_job(invoker: Identity, request: PartHeader) -> tuple[Deployme
     if job.epoch > request.epoch:
         raise jobs.build_stale_epoch_refusal(request.epoch, job.epoch)
     if job.epoch < request.epoch and deployment.status not in states.TERMINAL:
-        raise jobs.build_job_ending_refusal(job.epoch)  # the answer to its next report ends it
+        raise jobs.build_job_ending_refusal(job.epoch)  # the response to its next report ends it
     return deployment, job
 
 
 def _apply_desired_states(
     invoker: Identity, deployment: Deployment, request: PartRequest, now: datetime
 ) -> set[tuple[str, int]]:
-    """Give the instances that the job has their wishes; return their names and rounds."""
+    """Update the desired state of the job's existing instances; return the (name, round) of each."""
     rows = {(row.name, row.round): row for row in deployment.instances.select_related("node").defer("spec")}
     desired_by_key = {instance.key: instance for instance in request.instances}
     changes: dict[Desired, list[str]] = {}
     leases: dict[bool, list[str]] = {}
     to_restart: list[Allocation] = []
-    serving = [
-        row.pk
-        for key, row in rows.items()
-        if key in desired_by_key and desired_by_key[key].current and not row.current
-    ]
+    serving: list[str] = []
+    activated: list[str] = []
     for key, row in rows.items():
-        wanted, previous = desired_by_key.get(key), Desired(row.desired)
+        wanted = desired_by_key.get(key)
+        previous = Desired(row.desired)
+        if wanted and wanted.current and not row.current:
+            serving.append(row.pk)
+        if wanted and row.spare and not wanted.spare:
+            activated.append(row.pk)
         if desired := merge_received_desired(previous, row.status, wanted.desired if wanted else None):
             changes.setdefault(desired, []).append(row.pk)
             if wanted and wanted.checkpoint and desired is Desired.RUN:
@@ -190,22 +192,24 @@ def _apply_desired_states(
             to_restart.append(row)
         if wanted and wanted.leased != row.leased:
             leases.setdefault(wanted.leased, []).append(row.pk)
-    if activated := [
-        row.pk
-        for key, row in rows.items()
-        if row.spare and key in desired_by_key and not desired_by_key[key].spare
-    ]:
+    if activated:
         Allocation.objects.filter(pk__in=activated).update(spare=False)
-    if len(changes) + bool(to_restart) + (not desired_by_key.keys() <= rows.keys()) > 1:
+
+    has_new_instances = any(key not in rows for key in desired_by_key)
+    ledger_operations = len(changes) + int(bool(to_restart)) + int(has_new_instances)
+    if ledger_operations > 1:
+        # Lock up front. Waiting for a ledger while holding rows from an earlier operation could deadlock.
         lock_for_commits([deployment])
     for leased, keys in leases.items():
         Allocation.objects.filter(pk__in=keys).update(leased=leased)
+    # Stops come first: an instance may only run on borrowed capacity once its lender is retired.
     for desired in (state for state in reversed(DESIRED_ORDER) if state in changes):
         changed = Allocation.objects.filter(pk__in=changes[desired])
         if desired in states.UNWANTED:
             request_instances_stop(changed, desired, f"asked for by {invoker}")
         elif desired is Desired.RUN:
-            admission.require_lenders_retired(starting := list(changed.select_related("node")))
+            starting = list(changed.select_related("node"))
+            admission.require_lenders_retired(starting)
             extend_commits(deployment, starting, now)
             instances.run_beside_predecessors(deployment, changed)
             instances.inject_environment(changed.filter(execution_id=""), request.environment)
@@ -235,7 +239,7 @@ def _make_serving(deployment: Deployment, rows: QuerySet[Allocation], environmen
 def _restart_instances(
     invoker: Identity, deployment: Deployment, request: PartRequest, rows: Sequence[Allocation], now: datetime
 ) -> None:
-    """Ask for the next attempts. The attempt of an ended instance fails if that gets no room."""
+    """Request the next attempts. An ended instance that cannot be readmitted is marked as failed."""
     if rows and deployment.stopping and deployment.completed_at is None:
         raise jobs.build_job_ending_refusal(request.epoch)
     for row in rows:
@@ -246,10 +250,11 @@ def _restart_instances(
         return
     admission.continue_job(deployment, request, now)
     chosen = Allocation.objects.filter(pk__in=[row.pk for row in ended])
-    # The wish to run may have been overtaken by the one to stop.
+    # The stop request may have overtaken the run request, so they may never have been set up to serve.
     _make_serving(deployment, chosen, request.environment)
     clear_interruption(chosen)
     try:
+        # A savepoint: a refusal fails these instances, but the rest of the message still applies.
         with transaction.atomic():
             admission.readmit_ended_instances(
                 invoker, deployment, request, list(chosen.select_related("node")), now

@@ -1,4 +1,4 @@
-"""The things of which the engine has facts: machines, instances, parts on other sites, and an update."""
+"""The components of `DeploymentFacts`: machines, instances, parts on other sites, jobs and updates."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ class MachineFacts:
     lost_at: datetime | None = None
     offline: bool = False  # its worker has stopped on request
     given_up: bool = False  # it is offline, and not expected back
-    reclaimed: bool = False  # the notice of its drain is over, or it is closed to this guest
+    reclaimed: bool = False  # its drain deadline has passed, or it is closed to this guest
     reclaim_reason: str = field(default="", compare=False)  # if its owner has taken it back
     offline_since: datetime | None = field(default=None, compare=False)  # also for a node of another site
     draining: bool = False
     moves_services: bool = False  # an operator has asked for that with `drain --move`, and given no deadline
     offboarded: bool = False  # only read if it has an evicted instance
-    removed: bool = False  # it is given up, and by `worker end`
+    removed: bool = False  # it was given up explicitly, with `worker end`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,27 +54,27 @@ class Instance:
     node: str  # its ensemble node
     machine: MachineFacts
     round: int  # the bidding round that placed it
-    hash: str  # of what it runs
+    hash: str  # of its specification
     level: int = 0
     awaited_to_end: bool = False
-    redeploy: bool = False  # it gets another place when its machine is lost, as its own version says
+    redeploy: bool = False  # its own version asks to place it again if its machine is lost
     fenced: bool = False  # a node of this site ends it when it is cut off
-    current: bool = True  # the allocation's id means this instance
-    spare: bool = False  # it belongs to a standby, and has not been called up
+    current: bool = True  # the allocation's id refers to this instance
+    spare: bool = False  # it belongs to a standby that has not been activated
     in_way: tuple[str, ...] = ()  # the outdated instances of these allocations have to end before it starts
-    gap: str = ""  # why
+    gap: str = ""  # why they have to end first
     notice: str = ""  # why it has to leave its machine soon
     uncovered: bool = False  # the contract under which it was placed has ended
     bound_to_machine: bool = False  # it waits for its machine, which has the files of kept containers
     evicted: bool = False  # its last stop was an eviction
     interruption: Interruption | None = None
     has_checkpoint: bool = False
-    checkpoint_due: bool = False  # its successor waits until its results have come
+    checkpoint_due: bool = False  # its successor waits for its results
 
     desired: Desired
-    desired_attempt: int = 0  # above `attempt`: it is to start again
-    leased: bool = False  # its site ends it when it hears nothing of the orchestrator
-    generation: int = 0  # of its part, when its wish last changed
+    desired_attempt: int = 0  # greater than `attempt` if it should start again
+    leased: bool = False  # its site ends it after losing contact with the orchestrator
+    generation: int = 0  # of its part, when its desired state last changed
 
     status: AllocationStatus = AllocationStatus.PENDING
     attempt: int = 0
@@ -92,12 +92,13 @@ class Instance:
     phase: Phase = field(init=False)
 
     def __post_init__(self) -> None:
-        ended, again = self.status in ALLOCATION_TERMINAL, self.desired_attempt > self.attempt
-        object.__setattr__(
-            self,
-            "phase",
-            derive_phase(self.desired, ended=ended, current=self.current, restart_requested=again),
+        phase = derive_phase(
+            self.desired,
+            ended=self.status in ALLOCATION_TERMINAL,
+            current=self.current,
+            restart_requested=self.desired_attempt > self.attempt,
         )
+        object.__setattr__(self, "phase", phase)  # the dataclass is frozen
 
     def __str__(self) -> str:
         return f"{self.node}.{self.name}"
@@ -114,19 +115,19 @@ class Instance:
 
     @property
     def active(self) -> bool:
-        """Whether it is wanted and has not ended for good."""
+        """Whether it is wanted and has not ended permanently."""
         return self.phase in ACTIVE
 
     @property
     def new(self) -> bool:
-        """Whether it has yet to be told to run."""
+        """Whether it has not been requested to run yet."""
         return self.phase in NEW
 
     @property
     def up(self) -> bool:
-        """Whether it has shown that it works: it is healthy, has run for some moments, or has completed.
+        """Whether it is known to work: it is healthy, has stayed running briefly, or has completed.
 
-        One that completes beside a service which still runs is no successor for that.
+        An instance that completes while the service that it should replace still runs does not count.
         """
         running = self.status is AllocationStatus.RUNNING and self.up_at is not None and self.ready
         return running or (self.status is AllocationStatus.COMPLETED and self.phase is not Phase.ENDED_BESIDE)
@@ -148,11 +149,11 @@ class Instance:
 
     @property
     def ready(self) -> bool:
-        """Whether what depends on it may start."""
+        """Whether its dependents may start."""
         return is_ready_for_dependents(self.status, self.health, self.awaited_to_end)
 
     def meets_condition(self, condition: str | None) -> bool:
-        """Say whether an allocation may start that waits for this condition, or without one until it is ready."""
+        """Return whether it meets a `depends_on` condition. Without a condition, it has to be ready."""
         if condition == STARTED:
             return self.status is not AllocationStatus.PENDING
         return is_ready_for_dependents(self.status, self.health, self.awaited_to_end and condition != HEALTHY)
@@ -170,15 +171,15 @@ class PartFacts:
     observed_generation: int = 0
     plan_generation: int = 0  # up to this one, only the plan of the network has changed
     heard_at: datetime
-    slack: timedelta = timedelta()  # by which its leases are longer than usual
+    slack: timedelta = timedelta()  # how much longer than usual its leases last
     lost_at: datetime | None = None
-    left_at: datetime | None = None  # the site has said that it shuts down
+    left_at: datetime | None = None  # when the site announced its shutdown
     offline_limit_s: float | None = None
     downtime_s: float = 0.0  # of this site since `lost_at`; only read if it can matter
     stop_asked_at: datetime | None = None
     tries: int = 0
     trouble: str = ""
-    refusal: str = ""  # why the site did not keep its last bid
+    refusal: str = ""  # why the site refused to commit its last bid
     refusal_lines: tuple[ReasonLine, ...] = ()
     abandoned: str = ""  # why there is no point in waiting for the site once it is lost
 
@@ -204,7 +205,7 @@ class Predecessor:
     id: str
     name: str
     stopping: bool = False
-    whole: bool = False  # it has a part on a site that cannot lend its room to a successor
+    whole: bool = False  # it has a part on a site that cannot lend its capacity to a successor
 
     def __str__(self) -> str:
         return f"{self.name} ({self.id[:8]})"
@@ -212,16 +213,15 @@ class Predecessor:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MoveFacts:
-    """The ensemble nodes that an update takes to other machines, and how far their volumes are."""
+    """The ensemble nodes that an update moves to other machines, and the progress of their volume transfers."""
 
     origins: Mapping[str, MachineFacts]
     by_notice: bool = False
-    ran_elsewhere: bool = (
-        False  # a new instance was told to run, so the newest data is no longer at its origin
-    )
-    volumes: bool = False  # the new instances that stand by need copies
+    # A new instance was requested to run, so the newest data is no longer at the origin.
+    ran_elsewhere: bool = False
+    volumes: bool = False  # volumes have to be copied for the new instances
     copying: TransferState | None = TransferState.DONE  # None: a transfer has yet to be opened
-    copied_at: datetime | None = None  # the last progress
+    copied_at: datetime | None = None  # when a transfer last made progress
     trouble: str = ""
 
 
@@ -231,7 +231,7 @@ class UpdateFacts:
 
     number: int  # of its version
     previous: int
-    other: Mapping[str, DesiredAllocation]  # that one of both versions which is not the wanted one
+    other: Mapping[str, DesiredAllocation]  # the previous version; during a rollback, the abandoned one
     state: UpdateState = UpdateState.ROLLING
     round: int  # the instances of later rounds are on trial
     canary: int = 0
@@ -243,5 +243,5 @@ class UpdateFacts:
 
     @property
     def back(self) -> bool:
-        """Whether it goes back."""
+        """Whether it is rolling back."""
         return self.state in ROLLBACK_STATES

@@ -1,4 +1,4 @@
-"""Finds the deployments that may have a step to take, for the sweeps: after a lost wake-up, or as time passes."""
+"""Queries for the periodic sweeps, which advance deployments after a lost message or a timeout."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Status = Allocation.Status
 
 
 def list_advanceable_deployments(node: Node, now: datetime) -> list[str]:
-    """Return the node's deployments that may be able to advance, without those that simply run or start."""
+    """Return the node's deployments that may be able to advance, except those that run or start normally."""
     instances = Allocation.objects.filter(deployment=OuterRef("pk"))
     alive = instances.exclude(status__in=states.ALLOCATION_TERMINAL)
     unfinished = Deployment.objects.filter(orchestrator=node, status__in=states.UNFINISHED)
@@ -32,10 +32,10 @@ def list_advanceable_deployments(node: Node, now: datetime) -> list[str]:
     )
     waiting = unfinished.exclude(steady & Q(status=states.RUNNING))
     if not NUMBERS.restore_provisioning_s:
-        # While all instances only have to start, there is no other step before the deadline.
-        other = instances.filter(~Q(status=Status.PENDING, node__site="") | Q(execution_id=""))
+        # If all instances are starting locally, the engine has nothing to do before the deadline.
+        not_starting = instances.filter(~Q(status=Status.PENDING, node__site="") | Q(execution_id=""))
         starting = Q(status=states.PROVISIONING, running_at=None, deadline_at__gt=now)
-        waiting = waiting.exclude(steady & starting & ~Exists(other))
+        waiting = waiting.exclude(steady & starting & ~Exists(not_starting))
     # Queued deployments are left out too: `queue.select_next_in_queue` returns them when it is their turn.
     waiting = waiting.exclude(build_queued_filter() & Q(queue_until__gt=now))
     waiting = waiting.exclude(awaits=True, desired=Desired.RUN)
@@ -43,7 +43,7 @@ def list_advanceable_deployments(node: Node, now: datetime) -> list[str]:
 
 
 def list_silent_site_deployments(now: datetime) -> list[str]:
-    """Return the deployments that wait for another place, or have a part on a site that may be lost."""
+    """Return the deployments that wait to be placed again, or have a part on a site that may be lost."""
     silent = Part.objects.filter(heard_at__lt=now - LOST_TIMEOUT - F("slack")).exclude(state=PartState.ENDED)
     rows = Deployment.objects.filter(site="", status__in=states.UNFINISHED)
     return _list_ids_oldest_first(
@@ -54,14 +54,14 @@ def list_silent_site_deployments(now: datetime) -> list[str]:
 def list_lost_node_deployments(now: datetime) -> list[str]:
     """Return the deployments with instances on nodes that have been lost for longer than their lease."""
     nodes = list(Node.objects.filter(lost_at__lt=now - timedelta(seconds=NUMBERS.part_lost_s)))
+    if not nodes:
+        return []
     rows = Allocation.objects.filter(node__in=nodes).exclude(status__in=states.ALLOCATION_TERMINAL)
-    return (
-        _list_ids_oldest_first(Deployment.objects.filter(pk__in=rows.values("deployment"))) if nodes else []
-    )
+    return _list_ids_oldest_first(Deployment.objects.filter(pk__in=rows.values("deployment")))
 
 
 def list_expired_jobs(now: datetime) -> list[str]:
-    """Return the jobs whose lease or commit is over, or whose orchestrator may have been silent for too long."""
+    """Return the jobs whose lease or commit has expired, or whose orchestrator may have been silent for too long."""
     held = Allocation.objects.filter(deployment=OuterRef("pk"), desired=Desired.HOLD, status=Status.PENDING)
     expired = Case(When(Exists(held), committed_until__lt=now, then=True), default=False)
     rows = Job.objects.filter(deployment__status__in=states.UNFINISHED, deployment__desired=Desired.RUN)

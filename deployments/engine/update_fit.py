@@ -1,4 +1,4 @@
-"""Where the allocations that another version changes would go, and which would have a gap there. Writes nothing."""
+"""Previews where an update would place the changed allocations, and which would have downtime. Writes nothing."""
 
 from __future__ import annotations
 
@@ -35,11 +35,10 @@ from node.machine.services.ledger import NOBODY_AHEAD
 
 @dataclass(frozen=True, slots=True)
 class UpdateFit:
-    """The winning bid for each ensemble node on which something starts, or the `reasons` why they do not fit.
+    """The winning bid for each ensemble node with new instances, or the `reasons` why the update does not fit.
 
-    `gaps` says for running allocations why they would end before their successors start, beyond
-    `DesiredAllocation.gap`.
-    `consent` has the sites with which it would fit, once the owner accepts them.
+    `gaps` explains why running allocations would end before their successors start, in addition to
+    `DesiredAllocation.gap`. `consent` lists the sites that would make it fit if the owner accepted them.
     """
 
     fits: bool = True
@@ -52,7 +51,7 @@ class UpdateFit:
 def preview_update_fit(
     deployment: Deployment, ensemble: Ensemble, usage: UsageDocument | None, now: datetime
 ) -> UpdateFit:
-    """Return how an update of a running deployment would fit. It asks for the same bids, which bind nobody."""
+    """Return how an update of a running deployment would fit, based on non-binding bids."""
     with transaction.atomic():  # `load_deployment_facts` locks the rows of lost nodes
         running = load_deployment_facts(deployment, now)
     update = UpdateFacts(
@@ -77,16 +76,17 @@ def _try_placement(
     nodes = facts.list_ensemble_nodes(facts.missing)
     homes = placement.map_required_machines(facts, nodes)
     pinned_ensemble = pin_to_machines(ensemble, facts.missing, homes)
-    # A site that cannot change a part bids only when all of that has ended, so it is not asked now.
+    # A legacy site bids only after its whole part has ended, so it is not asked now.
     on_legacy_sites = {
         instance.node: instance
         for instance in facts.active
         if facts.is_on_legacy_site(instance) and instance.node in nodes
     }
+    legacy_sites = {instance.site for instance in on_legacy_sites.values()}
     gaps = {
         instance.name: f"{facts.parts[instance.site].name} runs an earlier release, which stops its whole part first"
         for instance in facts.active
-        if any(instance.site == other.site for other in on_legacy_sites.values())
+        if instance.site in legacy_sites
     }
     places = {desired.node: desired.place for desired in facts.update.other.values()} if facts.update else {}
     staying = {
@@ -94,7 +94,8 @@ def _try_placement(
         for desired in facts.version.values()
         if desired.node in on_legacy_sites and places.get(desired.node) == desired.place
     }
-    if not (names := [name for name in nodes if name not in staying]):
+    names = [name for name in nodes if name not in staying]
+    if not names:
         return UpdateFit(gaps=gaps)
     requested = build_round_request(facts, deployment, pinned_ensemble, names)
     allowed = resolve_deployment_sites(deployment, ensemble)
@@ -104,27 +105,27 @@ def _try_placement(
     priced, barred = partition_allowed_bids(allowed, offered)
     unchanged = deployment.allocations.filter(ensemble_node__in=ensemble.nodes.keys() - set(names))
     others = {row.ensemble_node: row.node for row in unchanged.select_related("node").defer("spec")}
-    bids, against = choose_winning_bids(pinned_ensemble, names, priced, others)
-    if against is not None:
-        consent = (
-            list_sites_needing_consent(pinned_ensemble, names, offered, others, allowed) if barred else ()
-        )
-        return UpdateFit(False, (*barred, *against, *lines), consent=tuple(consent))
-    return UpdateFit(
-        bids=bids, gaps=dict(_iter_downtime_reasons(facts, deployment, pinned_ensemble, bids)) | gaps
-    )
+    bids, obstacles = choose_winning_bids(pinned_ensemble, names, priced, others)
+    if obstacles is not None:
+        consent: tuple[Stranger, ...] = ()
+        if barred:
+            consent = tuple(list_sites_needing_consent(pinned_ensemble, names, offered, others, allowed))
+        return UpdateFit(fits=False, reasons=(*barred, *obstacles, *lines), consent=consent)
+    downtime_reasons = dict(_iter_downtime_reasons(facts, deployment, pinned_ensemble, bids))
+    return UpdateFit(bids=bids, gaps=downtime_reasons | gaps)
 
 
 def _iter_downtime_reasons(
     facts: DeploymentFacts, deployment: Deployment, pinned_ensemble: Ensemble, bids: Mapping[str, PricedBid]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the allocations that the machines of the bids would find in the way, each with the reason."""
-    # An instance that an earlier update has placed and that does not serve is gone by then.
+    """Yield each allocation that would block a new instance on a winning machine, with the reason."""
+    # Instances of an earlier update that do not serve yet will have been retired by then.
     serving = {instance.key for instance in facts.current.values() if not instance.new}
     neighbours = Neighbours(
         deployment, facts.version, OutdatedInstances(compute_instance_change(facts).outdated & serving)
     )
-    for machine, terms in {winner.node.pk: winner.terms for winner in bids.values()}.items():
+    terms_by_machine = {winner.node.pk: winner.terms for winner in bids.values()}
+    for machine, terms in terms_by_machine.items():
         new = [
             PlacedInstance.from_spec(name, machine, pinned_ensemble, node, name)
             for node, bid in bids.items()

@@ -1,1 +1,1 @@
-"""The rows of updates and moves: what people wish, what a plan changes, and the volumes that travel."""
+"""Updates and moves in the database: user commands, state changes, and volume transfers."""

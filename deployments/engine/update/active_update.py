@@ -1,6 +1,6 @@
-"""The row of the update that is under way: as a fact, and as a plan changes it.
+"""Loads and changes the active update of a deployment.
 
-The caller holds the lock of the deployment's row.
+The caller holds the deployment's row lock.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.states import ROLLBACK_STATES, UPDATE_ENDED, UpdateState
 from deployments.services.timeline import record_timeline_event
 
-# The line on the timeline for each state that an update reaches.
+# The timeline text for each state that an update reaches.
 UPDATE_EVENT_TEXTS = {
     UpdateState.ROLLING: "the update to version {number} goes on",
     UpdateState.PAUSED: "the update to version {number} waits for promote",
@@ -51,7 +51,7 @@ MOVE_EVENT_TEXTS = {
 
 
 def load_update_facts(deployment: Deployment) -> UpdateFacts | None:
-    """Return the update that is under way."""
+    """Return the facts of the active update, or None."""
     if deployment.update_id is None:
         return None
     row = _load_active_update(deployment)
@@ -79,7 +79,7 @@ def find_last_move_time(deployment: Deployment) -> datetime | None:
 
 
 def start_update(deployment: Deployment, update: models.Update, now: datetime) -> None:
-    """Store an update, and make it the one that is under way."""
+    """Save an update, and make it the deployment's active update."""
     update.deployment, update.created_at, update.changed_at = deployment, now, now
     update.save()
     deployment.update = update
@@ -88,8 +88,8 @@ def start_update(deployment: Deployment, update: models.Update, now: datetime) -
 
 
 def start_notice_move(deployment: Deployment, action: plan.StartMove, now: datetime) -> None:
-    """Begin the move for which a machine's owners have given notice."""
-    # It tries again and again while no other machine has room. The timeline has each failure.
+    """Start a move off a machine whose owners have announced that they will reclaim it."""
+    # The move is retried while no other machine has capacity. Delete the failed tries; the timeline keeps them.
     deployment.updates.filter(by_notice=True, state=UpdateState.UNDONE).delete()
     move = models.Update(
         version_id=deployment.version_id,
@@ -106,7 +106,7 @@ def start_notice_move(deployment: Deployment, action: plan.StartMove, now: datet
 
 
 def apply_copy_action(deployment: Deployment, action: plan.CopyVolumes | plan.FinishVolumeCopy) -> None:
-    """Begin or finish the copying of a move's volumes."""
+    """Start or finish copying a move's volumes."""
     if isinstance(action, plan.FinishVolumeCopy):
         moves.finish_volume_transfers(_load_active_update(deployment))
     else:
@@ -114,8 +114,8 @@ def apply_copy_action(deployment: Deployment, action: plan.CopyVolumes | plan.Fi
 
 
 def _load_active_update(deployment: Deployment) -> models.Update:
-    long = [f"{side}__{column}" for side in ("version", "previous") for column in ("source", "ensemble")]
-    return _select_active_update(deployment).select_related("version", "previous").defer(*long).get()
+    large_columns = ("version__source", "version__ensemble", "previous__source", "previous__ensemble")
+    return _select_active_update(deployment).select_related("version", "previous").defer(*large_columns).get()
 
 
 def _select_active_update(deployment: Deployment) -> QuerySet[models.Update]:
@@ -124,7 +124,7 @@ def _select_active_update(deployment: Deployment) -> QuerySet[models.Update]:
 
 
 def widen_placement(deployment: Deployment, reason: str, now: datetime) -> None:
-    """Let the update ask other machines."""
+    """Let the update request bids from other machines."""
     _select_active_update(deployment).update(anywhere=True, changed_at=now)
     record_timeline_event(deployment, EventKind.UPDATE, f"{reason}: asking other machines")
 
@@ -132,15 +132,17 @@ def widen_placement(deployment: Deployment, reason: str, now: datetime) -> None:
 def set_update_state(
     deployment: Deployment, action: plan.UpdateAction, now: datetime, actor: str = ""
 ) -> None:
-    """Give the update another state, with what follows from that for the deployment."""
+    """Change the active update's state. A rollback restores the previous version; a final state ends the update."""
     row, state = _load_active_update(deployment), action.state
     reason_suffix = "" if action.reason in ("", row.reason) else f": {action.reason}"
     row.state, row.reason, row.changed_at = state, action.reason, now
     if action.lines or action.failed:
-        row.reasons, row.failed_id = list(action.lines), action.failed.key if action.failed else None
+        row.reasons = list(action.lines)
+        row.failed_id = action.failed.key if action.failed else None
     if state in ROLLBACK_STATES:
         row.anywhere = False
         set_desired_version(deployment, row.previous, now)
+        # This also clears `row.refusal`, so it must precede the save.
         moves.cancel_open_transfers(row)
     row.save()
     if row.origins and state in UPDATE_ENDED:
@@ -150,9 +152,10 @@ def set_update_state(
         Deployment.objects.filter(pk=deployment.pk).update(update=None)
         if state is not UpdateState.SUPERSEDED:
             sync_publications(deployment)
-    news = MOVE_EVENT_TEXTS if row.version_id == row.previous_id else UPDATE_EVENT_TEXTS
-    text = news[state].format(number=row.version.number, previous=row.previous.number) + reason_suffix
-    failed = news is UPDATE_EVENT_TEXTS and state in (UpdateState.UNDOING, UpdateState.HALTED)
+    only_moves = row.version_id == row.previous_id
+    template = MOVE_EVENT_TEXTS[state] if only_moves else UPDATE_EVENT_TEXTS[state]
+    text = template.format(number=row.version.number, previous=row.previous.number) + reason_suffix
+    failed = not only_moves and state in (UpdateState.UNDOING, UpdateState.HALTED)
     record_timeline_event(
         deployment,
         EventKind.UPDATE,
@@ -165,7 +168,7 @@ def set_update_state(
 
 
 def set_desired_version(deployment: Deployment, version: Version, now: datetime) -> None:
-    """Make a version the wanted one at its orchestrator."""
+    """Set the desired version at the orchestrator, and refresh the fields that derive from it."""
     activate_version(deployment, version)
     ensemble = load_version_ensemble(version.pk)
     deployment.metadata, deployment.only_tasks = dict(ensemble.metadata), ensemble.only_tasks
@@ -175,7 +178,7 @@ def set_desired_version(deployment: Deployment, version: Version, now: datetime)
 
 
 def set_replica_counts(deployment: Deployment, counts: Mapping[str, int] | None, now: datetime) -> None:
-    """Wish so many copies of the services with `autoscale`. Those that are not named get their fewest."""
+    """Set the desired replica counts of autoscaled services. Services that are not listed get their minimum."""
     deployment.copies = counts
     deployment.demand = compute_demand(load_scaled_ensemble(deployment)).document()
     deployment.save(update_fields=["copies", "demand"])
@@ -184,4 +187,4 @@ def set_replica_counts(deployment: Deployment, counts: Mapping[str, int] | None,
 
 def _end_rounds(deployment: Deployment, now: datetime) -> None:
     for request in deployment.bid_requests.filter(decided=False):
-        mark_round_decided(request, now)  # its bids are for another version or place
+        mark_round_decided(request, now)  # its bids are for an outdated version or placement

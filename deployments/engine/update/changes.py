@@ -1,6 +1,6 @@
-"""The wishes of people about versions: change to one, move, promote canaries, or cancel an update.
+"""User commands for versions: apply one, move, promote canaries, or cancel an update.
 
-The caller holds the lock of the deployment's row, and has checked the version as a submission is checked.
+The caller holds the deployment's row lock, and has validated the version like a submission.
 """
 
 from __future__ import annotations
@@ -40,21 +40,21 @@ def start_version_change(
     canary: int = 0,
     deadline_s: float | None = None,
 ) -> Update | None:
-    """Make a new version the wanted one, for the person `name`.
+    """Make `version` the desired version on behalf of the user `name`, and return the update that rolls it out.
 
-    Return its update. An ended deployment starts again. One that has yet to start anything, or has ended and has never
-    run or is only tasks, has nothing to go back to, and no update.
+    An ended deployment starts again. Return None if there is nothing to roll back to: the deployment has not started
+    anything yet, or it has ended and either never ran or has only tasks.
     """
     require_changeable(deployment)
-    previous, since = deployment.version_id, deployment.attempt
+    previous_id, base_round = deployment.version_id, deployment.attempt
     if deployment.update_id is not None:
         current_update = deployment.updates.get(pk=deployment.update_id)
-        previous, since = current_update.previous_id, current_update.round
-        # One that has failed keeps saying so.
+        previous_id, base_round = current_update.previous_id, current_update.round
+        # An update that is rolling back ends as undone or cancelled, so that the history still shows why.
         ending = ROLLBACK_STATES.get(UpdateState(current_update.state), UpdateState.SUPERSEDED)
         active_update.set_update_state(deployment, UpdateAction(current_update.reason, ending), now)
     if load_version_ensemble(version.pk).autoscaled:
-        # Running copies stay until the load says otherwise. One that still seeks a place would fail the update.
+        # Keep the placed replicas until the autoscaler changes the count. An unplaced one would fail the update.
         deployment.copies = count_placed_replicas(deployment)
     active_update.set_desired_version(deployment, version, now)
     text = f"{name} applied version {version.number}" + (f": {version.note}" if version.note else "")
@@ -65,16 +65,17 @@ def start_version_change(
         and not (deployment.running_at or deployment.asleep_at)
         and deployment.allocations.filter(desired=Desired.RUN).exists()
     ):
-        deployment.running_at = now  # the launch is over: an update takes care of what has begun to run
+        deployment.running_at = now  # ends the launch: an update replaces what has already started
         deployment.save(update_fields=["running_at"])
-    needs_update = (
-        has_ever_run(deployment) and not deployment.only_tasks if ended else bool(deployment.running_at)
-    )
+    if ended:
+        needs_update = has_ever_run(deployment) and not deployment.only_tasks
+    else:
+        needs_update = deployment.running_at is not None
     if needs_update:
         new_update = Update(
             version=version,
-            previous_id=previous,
-            round=since,
+            previous_id=previous_id,
+            round=base_round,
             canary=0 if ended else canary,
             patience_s=resolve_deadline_s(deadline_s),
             origins=_serialize_origins(_map_repinned_nodes(deployment)),
@@ -83,8 +84,9 @@ def start_version_change(
     else:
         sync_publications(deployment)
     if ended and not needs_update and not deployment.only_tasks:
-        # Only a launch that is placed as a whole has a deadline, and fails with one of its instances.
+        # Place everything again: only a full launch has a deadline, and fails if one instance fails.
         deployment.allocations.exclude(status=Allocation.Status.COMPLETED).update(desired=Desired.RETIRE)
+    # Read this first: advancing may finish the update, which clears the field.
     update = deployment.update
     if ended:
         start_ended_deployment(
@@ -96,7 +98,7 @@ def start_version_change(
 
 
 def map_running_nodes(deployment: Deployment) -> dict[str, Node]:
-    """Return the node of each ensemble node of which something runs or is paused."""
+    """Return the node of each ensemble node that has a running or paused instance."""
     return {row.ensemble_node: row.node for row in _list_running_instances(deployment)}
 
 
@@ -107,9 +109,9 @@ def _list_running_instances(deployment: Deployment) -> list[Allocation]:
 
 
 def _map_repinned_nodes(deployment: Deployment) -> dict[str, Node]:
-    """Return the ensemble nodes that the wanted version ties to another machine. They take their volumes along.
+    """Return the ensemble nodes that the desired version pins to another machine. Their volumes move with them.
 
-    A machine that is lost cannot send any, so another `peer` is the way to go on without it.
+    Lost machines are left out: they cannot send volumes, and changing `peer` is how a user continues without them.
     """
     nodes = load_version_ensemble(deployment.version_id).nodes
     reachable = {
@@ -125,23 +127,24 @@ def _map_repinned_nodes(deployment: Deployment) -> dict[str, Node]:
 
 
 def require_volumes_follow(deployment: Deployment, ensemble: Ensemble) -> None:
-    """Raise Refusal if a version would take what runs to another machine without its volumes.
+    """Raise Refusal if a version would move a running allocation to another machine without its volumes.
 
-    Only an ensemble node that keeps its name moves. In a compose file, a first `peer` also gives the service a new one.
+    Volumes only follow an ensemble node that keeps its name. In a Compose file, adding `peer` to a service also gives
+    it a new ensemble node.
     """
     for row in _list_running_instances(deployment):
         node = ensemble.find_allocation_node(row.name)
         if node is None or node.name == row.ensemble_node or node.peer in ("", row.node.peer_id):
             continue
-        place = locate_volume_homes(deployment.owner, ensemble, deployment.name, deployment.pk)[node.name]
-        left = {format_volume_label(volume) for volume in place.list_copies_on(row.node.peer_id)} - set(
-            map(format_volume_label, place.list_copies_on(node.peer))
-        )
-        if left and not is_node_lost(deployment, row.node):
+        homes = locate_volume_homes(deployment.owner, ensemble, deployment.name, deployment.pk)[node.name]
+        at_origin = {format_volume_label(volume) for volume in homes.list_copies_on(row.node.peer_id)}
+        at_target = {format_volume_label(volume) for volume in homes.list_copies_on(node.peer)}
+        left_behind = at_origin - at_target
+        if left_behind and not is_node_lost(deployment, row.node):
             raise Refusal(
                 "volumes_left_behind",
                 f"{row.name} gets another ensemble node and another peer at once, so it would begin without "
-                f"{', '.join(sorted(left))}",
+                f"{', '.join(sorted(left_behind))}",
                 status=409,
                 hint=f"first take the volumes there: {DMS} move {deployment.pk[:8]} --to {node.peer}; or first apply "
                 f"the node {node.name} without its peer",
@@ -162,7 +165,7 @@ def start_requested_move(
     now: datetime,
     deadline_s: float | None = None,
 ) -> None:
-    """Move ensemble nodes from their nodes to the peer id `target`, or to any other, where they run `version`."""
+    """Move ensemble nodes from `origins` to the peer `target` (any other if empty), where they run `version`."""
     move = Update(
         version=version,
         previous_id=deployment.version_id,
@@ -180,7 +183,7 @@ def start_requested_move(
 
 
 def require_movable(deployment: Deployment) -> None:
-    """Raise Refusal unless a deployment runs, and nothing else changes it."""
+    """Raise Refusal unless a deployment is running and has no active update."""
     require_changeable(deployment)
     short = deployment.pk[:8]
     if deployment.update_id is not None:
@@ -195,7 +198,7 @@ def require_movable(deployment: Deployment) -> None:
 
 
 def require_changeable(deployment: Deployment) -> None:
-    """Raise Refusal if a deployment cannot get another version here and now."""
+    """Raise Refusal if this site cannot change the deployment's version now."""
     require_orchestrator(deployment, "change")
     if deployment.awaits:
         text = f"{deployment.name} waits for other work, or has ended while it did"
@@ -213,7 +216,7 @@ def require_changeable(deployment: Deployment) -> None:
 
 
 def promote_update(deployment: Deployment, *, actor: str, name: str, now: datetime) -> None:
-    """Let an update go on beyond its canaries, whether those are up or not yet."""
+    """Let an update continue past its canaries, even if they are not up yet."""
     update = _get_active_update(deployment)
     if not update.canary or update.state not in (UpdateState.ROLLING, UpdateState.PAUSED):
         raise Refusal(
@@ -230,7 +233,7 @@ def promote_update(deployment: Deployment, *, actor: str, name: str, now: dateti
 
 
 def cancel_update(deployment: Deployment, *, actor: str, name: str, now: datetime) -> None:
-    """Go back to the version before the update. One that goes back already is left alone."""
+    """Roll back to the version before the update. Do nothing if it is already rolling back."""
     if _get_active_update(deployment).state not in ROLLBACK_STATES:
         active_update.set_update_state(
             deployment, UpdateAction(f"asked for by {name}", UpdateState.CANCELLING), now, actor

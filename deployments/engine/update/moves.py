@@ -1,7 +1,7 @@
-"""The volumes of a move: which have to be copied, and which copy stays in the end.
+"""The volumes of a move: which have to be copied, and which copy is kept afterwards.
 
-The data of an ensemble node is where its instances ran last. It has to be where its next instances stand by. That holds
-in both directions, so a move that goes back brings along what was written at its target.
+Data is copied from where an ensemble node last ran to where its next instances stand by. This also applies to a
+rollback, which therefore brings back what was written at the target.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from node.machine.rules.quantities import format_byte_size
 from node.models import Node, Peer, Volume
 from node.peers.services.remote_nodes import map_peer_signing_keys
 
-# The state of several transfers is the first of these that one of them has.
+# The combined state of several transfers is the earliest of their states in this list.
 WORST_FIRST: Final = (
     TransferState.FAILED,
     TransferState.CANCELLED,
@@ -48,42 +48,45 @@ WORST_FIRST: Final = (
 
 @dataclass(frozen=True, slots=True)
 class MoveRoute:
-    """An ensemble node that moves: where it began, where it ran last, and where its next instances stand by."""
+    """The machines of a moving ensemble node."""
 
-    origin: Node
-    holder: Node
-    destination: Node
+    origin: Node  # where it ran before the move
+    holder: Node  # where it ran last, and so has its newest data
+    destination: Node  # where its next instances stand by
 
 
 def _load_routes(deployment: Deployment, update: models.Update) -> dict[str, MoveRoute]:
     origins = Node.known.in_bulk(map(UUID, update.origins.values()))
     holders = {name: origins[UUID(key)] for name, key in update.origins.items()}
     routes = {name: MoveRoute(holder, holder, holder) for name, holder in holders.items()}
+    rolling_back = update.state in ROLLBACK_STATES
     later = deployment.instances.filter(round__gt=update.round, ensemble_node__in=list(routes), spare=False)
     for row in later.select_related("node").defer("spec").order_by("round", "pk"):
         route = routes[row.ensemble_node]
         standing_by = row.desired in (Desired.HOLD, Desired.STANDBY) and row.status not in ALLOCATION_TERMINAL
+        # A rollback leads to the origin. Instances that still stand by at the target are about to be retired.
+        at_origin = row.node == route.origin
+        at_destination = at_origin if rolling_back else not at_origin
         if row.replaces_id or row.execution_id or row.desired == Desired.RUN:
             routes[row.ensemble_node] = MoveRoute(route.origin, row.node, row.node)
-        # Those that stand by at the target of a move that goes back are about to be retired.
-        elif standing_by and (row.node == route.origin) == (update.state in ROLLBACK_STATES):
+        elif standing_by and at_destination:
             routes[row.ensemble_node] = MoveRoute(route.origin, route.holder, row.node)
     return routes
 
 
 def is_node_lost(deployment: Deployment, node: Node) -> bool:
-    """Say whether a node, or its site, counts as lost for a deployment."""
+    """Return whether a node, or its site, counts as lost for a deployment."""
     return bool(node.lost_at) or deployment.parts.filter(site=node.site).exclude(lost_at=None).exists()
 
 
 def pin_nodes_to_peer(ensemble: Ensemble, names: Iterable[str], peer_id: str) -> Ensemble:
-    """Return the ensemble with this `peer` for these of its nodes."""
+    """Return the ensemble with the named nodes pinned to a peer."""
     nodes = {name: replace(ensemble.nodes[name], peer=peer_id) for name in names}
     return replace(ensemble, nodes={**ensemble.nodes, **nodes})
 
 
 def constrain_for_move(ensemble: Ensemble, update: models.Update) -> Ensemble:
-    """Return the ensemble for the bids of a move: tied to its target, or else kept from where it cannot go."""
+    """Pin the ensemble to the move's target. Without one, exclude the origins and peers too old to copy volumes."""
     if update.state in ROLLBACK_STATES:
         return ensemble
     if update.target:
@@ -92,23 +95,23 @@ def constrain_for_move(ensemble: Ensemble, update: models.Update) -> Ensemble:
     if all(ensemble.nodes[name].peer for name in update.origins):
         return ensemble
     origin_peers = Node.known.filter(pk__in=update.origins.values()).values_list("peer_id", flat=True)
-    older = (
+    legacy_peers = (
         key
         for peer in Peer.objects.all()
         if not peer.has_min_release(COPY_SINCE)
         for key in map_peer_signing_keys(peer)
     )
-    return replace(ensemble, exclude_peers=(*ensemble.exclude_peers, *origin_peers, *older))
+    return replace(ensemble, exclude_peers=(*ensemble.exclude_peers, *origin_peers, *legacy_peers))
 
 
 def _iter_volumes_to_copy(
     deployment: Deployment, routes: Mapping[str, MoveRoute]
 ) -> Iterator[tuple[Volume, Node]]:
     """Yield each volume that has to be copied, with its destination."""
-    apart = {name: route for name, route in routes.items() if route.holder != route.destination}
-    volumes_by_node = list_volumes_to_move(deployment, {name: route.holder for name, route in apart.items()})
+    holders = {name: route.holder for name, route in routes.items() if route.holder != route.destination}
+    volumes_by_node = list_volumes_to_move(deployment, holders)
     yield from dict.fromkeys(
-        (volume, apart[name].destination) for name, volumes in volumes_by_node.items() for volume in volumes
+        (volume, routes[name].destination) for name, volumes in volumes_by_node.items() for volume in volumes
     )
 
 
@@ -120,7 +123,7 @@ def _load_transfers(update: models.Update) -> dict[tuple[int | None, UUID], Tran
 
 
 def load_move_facts(deployment: Deployment, update: models.Update) -> MoveFacts:
-    """Return how far the volumes of a move are."""
+    """Return the facts of a move, including the combined state of its volume transfers."""
     routes, transfers = _load_routes(deployment, update), _load_transfers(update)
     wanted = [
         transfers.get((volume.pk, node.pk)) for volume, node in _iter_volumes_to_copy(deployment, routes)
@@ -129,17 +132,16 @@ def load_move_facts(deployment: Deployment, update: models.Update) -> MoveFacts:
         (transfer for transfer in wanted if transfer),
         key=lambda transfer: WORST_FIRST.index(TransferState(transfer.state)),
     )
-    copying = TransferState(started[0].state) if started else TransferState.DONE
-    problem = next(
-        (
-            f"{transfer.name}: {transfer.reason or 'cancelled'}"
-            for transfer in started
-            if transfer.reason or transfer.state == TransferState.CANCELLED
-        ),
-        "",
-    )
+    copying: TransferState | None = TransferState(started[0].state) if started else TransferState.DONE
+    problem = ""
+    for transfer in started:
+        if transfer.reason or transfer.state == TransferState.CANCELLED:
+            problem = f"{transfer.name}: {transfer.reason or 'cancelled'}"
+            break
     if update.refusal or copying is TransferState.CANCELLED:
-        copying, problem = TransferState.FAILED, update.refusal or problem
+        copying = TransferState.FAILED
+    elif None in wanted and copying is not TransferState.FAILED:
+        copying = None  # a transfer has yet to be started
     return MoveFacts(
         origins={
             name: MachineFacts(id=route.origin.pk, name=route.origin.name, site=route.origin.site)
@@ -148,26 +150,26 @@ def load_move_facts(deployment: Deployment, update: models.Update) -> MoveFacts:
         by_notice=update.by_notice,
         ran_elsewhere=any(route.holder != route.origin for route in routes.values()),
         volumes=bool(wanted),
-        copying=None if None in wanted and copying is not TransferState.FAILED else copying,
+        copying=copying,
         copied_at=max((transfer.changed_at for transfer in transfers.values()), default=None),
-        trouble=problem,
+        trouble=update.refusal or problem,
     )
 
 
 def start_volume_transfers(deployment: Deployment, update: models.Update) -> None:
-    """Open the transfers that are needed, and end those that no longer are."""
+    """Start the missing transfers, and cancel those that are no longer needed."""
     routes, transfers = _load_routes(deployment, update), _load_transfers(update)
     wanted = list(_iter_volumes_to_copy(deployment, routes))
     for key in transfers.keys() - {(volume.pk, node.pk) for volume, node in wanted}:
         if transfers[key].state != TransferState.DONE:
             cancel_transfer(transfers[key])
-    back = update.state in ROLLBACK_STATES
-    if not back and not check_volumes_movable(deployment, update):
+    rolling_back = update.state in ROLLBACK_STATES
+    if not rolling_back and not check_volumes_movable(deployment, update):
         return
     with _store_refusal(update):
         for volume, node in wanted:
             if (volume.pk, node.pk) not in transfers:
-                start_transfer(volume, node, update=update, replace=back)
+                start_transfer(volume, node, update=update, replace=rolling_back)
                 text = (
                     f"copying the volume {format_volume_label(volume)} "
                     f"({format_byte_size(volume.used_bytes)}) to {node.name}"
@@ -176,7 +178,7 @@ def start_volume_transfers(deployment: Deployment, update: models.Update) -> Non
 
 
 def check_volumes_movable(deployment: Deployment, update: models.Update) -> bool:
-    """Say whether a move can take all its data along. If not, store why."""
+    """Return whether all volumes can be moved. If not, store the reason in `update.refusal`."""
     with _store_refusal(update):
         require_movable_volumes(
             deployment, {name: route.origin for name, route in _load_routes(deployment, update).items()}
@@ -186,7 +188,7 @@ def check_volumes_movable(deployment: Deployment, update: models.Update) -> bool
 
 @contextmanager
 def _store_refusal(update: models.Update) -> Iterator[None]:
-    """Keep a refusal as a fact of the move, for the engine's next step."""
+    """Catch a Refusal and store it on the update, where the engine's next step finds it."""
     try:
         yield
     except Refusal as refusal:
@@ -195,20 +197,20 @@ def _store_refusal(update: models.Update) -> Iterator[None]:
 
 
 def finish_volume_transfers(update: models.Update) -> None:
-    """Ask for the last pass of each transfer."""
+    """Request the final pass of each transfer."""
     for transfer in update.transfers.all():
         start_final_transfer_pass(transfer)
 
 
 def cancel_open_transfers(update: models.Update) -> None:
-    """End the transfers that have not finished. What the target has refused is no obstacle on the way back."""
+    """Cancel unfinished transfers, and clear the refusal so that it cannot block the rollback. The caller saves."""
     update.refusal = ""
     for transfer in update.transfers.exclude(state=TransferState.DONE):
         cancel_transfer(transfer)
 
 
 def delete_surplus_volumes(deployment: Deployment, update: models.Update) -> None:
-    """Delete the copies that an ended move has made superfluous. One that may have the only data stays."""
+    """Delete the volume copies that an ended move no longer needs, but none that may hold the only data."""
     holders = {route.holder.pk for route in _load_routes(deployment, update).values()}
     transfers = list(update.transfers.select_related("source__node", "copy__node", "target").order_by("pk"))
     if update.state == UpdateState.DONE:
