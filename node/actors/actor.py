@@ -4,10 +4,10 @@ What happens to one envelope, in order:
 
     1. The actor parses it within size limits and checks its receiver and its signature by the key in `from.id`.
        A failure here gets no reply, since the sender is not certain.
-    2. The behavior must exist, and the expiry must be neither over nor too far ahead.
-    3. The limiter must have room, and the tokens in the envelope must allow the behavior.
+    2. The behavior must exist, and the expiry must be neither in the past nor too far ahead.
+    3. The limiter must have capacity, and the tokens in the envelope must allow the behavior.
     4. The envelope waits in the mailbox. Then its nonce must be new, and is used up from here on.
-    5. The handler runs, and the actor signs the answer or refusal for the sender.
+    5. The handler runs, and the actor signs the response or refusal for the sender.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ from node.peers.selectors.names import derive_peer_identity_name
 from node.selectors import get_site_node
 from node.status.counters import INVOCATIONS
 
-IDENTITIES_KEPT = 4096
+IDENTITY_CACHE_SIZE = 4096
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class Actor:
         self.did = encode_did_key(key.public)
         self.mailbox = mailbox
         self.replies = PendingReplies()
-        self._identities: LruCache[str, Identity] = LruCache(IDENTITIES_KEPT)
+        self._identities: LruCache[str, Identity] = LruCache(IDENTITY_CACHE_SIZE)
         self._presented_tokens = PresentedTokenRecorder()
         self._node: tuple[float, Node] | None = None
 
@@ -99,7 +99,7 @@ class Actor:
         timeout_s: float = NUMBERS.envelope_expiry_s,
         ahead_ns: int = 0,
     ) -> Envelope:
-        """Return a signed message from this node, with the tokens that its receiver demands.
+        """Return a signed message from this node, with the tokens that its receiver requires.
 
         `ahead_ns`: how far the receiver's clock is ahead. The message expires later by as much, or the receiver would
         find it expired too early.
@@ -135,10 +135,10 @@ class Actor:
         return replace(draft, capabilities=tokens, traceparent=carried()).sign(self._key)
 
     def receive(
-        self, data: bytes | Envelope, *, remote_addr: str = "", patience: RefusalLimiter | None = None
+        self, data: bytes | Envelope, *, remote_addr: str = "", refusal_limiter: RefusalLimiter | None = None
     ) -> Envelope | None:
         """Handle one envelope; see `node.actors.invocation.receive`."""
-        caller = RemoteCaller(remote_addr, patience)
+        caller = RemoteCaller(remote_addr, refusal_limiter)
         caller.require_below_limit()
         with caller:
             envelope = data if isinstance(data, Envelope) else Envelope.parse(data)
@@ -146,8 +146,9 @@ class Actor:
             envelope.verify()
         try:
             with caller:
-                work = self._admit(envelope, caller)
-            response = work()
+                run_behavior = self._admit(envelope, caller)
+            # Outside `with caller`: a handler's refusal must not count against an authorized sender's address.
+            response = run_behavior()
         except Refusal as refusal:
             if not envelope.reply_to:
                 raise
@@ -166,7 +167,7 @@ class Actor:
         )
 
     def _admit(self, envelope: Envelope, caller: RemoteCaller) -> Callable[[], Payload]:
-        """Check that the sender may invoke the behavior, and return the rest of the work as a function."""
+        """Check that the sender may invoke the behavior, and return a callable that runs it."""
         now_ns = self._clock()
         context = selectors.get_site_context()
         refuse_ended_sender(envelope, context.ended)
@@ -175,15 +176,15 @@ class Actor:
             envelope.check_expiry(now_ns)
             nonces.consume_nonce(envelope, now_ns)
             self.replies.deliver(envelope, now_ns)
-            return dict
-        behavior, payload = envelope.behavior, envelope.payload()
+            return dict  # a reply has no handler; calling this gives an empty payload
+        behavior = envelope.behavior
+        payload = envelope.payload()
         if not envelope.broadcast and envelope.to.inbox != self.handle.inbox:
             behavior, payload = route_inbox_message(envelope.to.inbox, behavior, payload)
         # An unknown behavior is refused as unknown even when the message has expired.
         entry = REGISTRY.get(behavior)
         if entry is None:
-            # Only roots get suggestions: comparing with all behaviors costs time, which any sender could demand
-            # without end.
+            # Only roots get suggestions: fuzzy matching is too expensive to offer to any sender.
             raise build_unknown_behavior_refusal(behavior, suggest=_is_root(envelope.sender.id_did, context))
         ahead_s = NUMBERS.envelope_max_ahead_s if entry.max_ahead_s is None else entry.max_ahead_s
         envelope.check_expiry(now_ns, max_ahead_s=ahead_s)
@@ -195,7 +196,7 @@ class Actor:
                 NUMBERS.public_limit_allow,
             )
         admitted = self._authorize(envelope, entry, payload, caller, now_ns, context)
-        return partial(self._handle, envelope, entry, payload, admitted, caller, topic)
+        return partial(self._run_in_mailbox, envelope, entry, payload, admitted, caller, topic)
 
     def _validate_topic(self, envelope: Envelope, entry: Behavior) -> str:
         if not envelope.broadcast:
@@ -221,28 +222,28 @@ class Actor:
         context: CapabilityContext,
     ) -> AuthorizedInvocation:
         subject = envelope.sender.id_did
-        claimed = envelope.sender.did or subject
+        claimed_did = envelope.sender.did or subject
         paths = (entry.path,)
         if envelope.broadcast:
             decision = context.admit_broadcast(
-                claimed, subject, envelope.topic, paths, envelope.capabilities, now_ns
+                claimed_did, subject, envelope.topic, paths, envelope.capabilities, now_ns
             )
         else:
-            decision = context.admit(claimed, subject, self.did, paths, envelope.capabilities, now_ns)
+            decision = context.admit(claimed_did, subject, self.did, paths, envelope.capabilities, now_ns)
         if decision.allowed or not envelope.broadcast:
-            self._presented_tokens.record(context, claimed, decision)
-        if decision.allowed and claimed != subject:
-            decision = self._verify_claimed_did(envelope, decision, claimed)
-        elif not decision.allowed and claimed == subject:
+            self._presented_tokens.record(context, claimed_did, decision)
+        if decision.allowed and claimed_did != subject:
+            decision = self._verify_claimed_did(envelope, decision, claimed_did)
+        elif not decision.allowed and claimed_did == subject:
             # A root's key, and a key that holds tokens of this site, need no tokens in the envelope.
-            held_tokens, topic = (
-                selectors.list_held_tokens(subject),
-                envelope.topic if envelope.broadcast else "",
+            held_tokens = selectors.list_held_tokens(subject)
+            topic = envelope.topic if envelope.broadcast else ""
+            stored_token_decision = decide_access(
+                context, subject, entry.path, held_tokens, now_ns, topic=topic
             )
-            held = decide_access(context, subject, entry.path, held_tokens, now_ns, topic=topic)
-            decision = held if held.allowed else decision
+            decision = stored_token_decision if stored_token_decision.allowed else decision
         if not decision.allowed:
-            revocation_text = selectors.describe_revocation(claimed, entry.path)
+            revocation_text = selectors.describe_revocation(claimed_did, entry.path)
             refusal = build_unauthorized_refusal(
                 subject, entry.path, "; ".join(filter(None, (decision.why, revocation_text)))
             )
@@ -262,10 +263,10 @@ class Actor:
                 payload=payload,
             )
             raise refusal
-        invoker = self._get_cached_identity(claimed)
-        if invoker.user_id is not None and (name := selectors.find_disabled_username(claimed)):
+        invoker = self._get_cached_identity(claimed_did)
+        if invoker.user_id is not None and (name := selectors.find_disabled_username(claimed_did)):
             raise build_unauthorized_refusal(subject, entry.path, f"the account {name} is disabled")
-        return AuthorizedInvocation(invoker, decision, _is_root(claimed, context))
+        return AuthorizedInvocation(invoker, decision, _is_root(claimed_did, context))
 
     def _get_cached_identity(self, did: str) -> Identity:
         # Rows of identities are never deleted and their DIDs never change.
@@ -285,7 +286,7 @@ class Actor:
         return cached[1]
 
     def _verify_claimed_did(
-        self, envelope: Envelope, decision: AccessDecision, claimed: str
+        self, envelope: Envelope, decision: AccessDecision, claimed_did: str
     ) -> AccessDecision:
         """Return `decision` if its token shows that the sender's id acts for the DID that it names.
 
@@ -296,15 +297,16 @@ class Actor:
         token = decision.token
         if (
             token is not None
-            and token.issuer == claimed
+            and token.issuer == claimed_did
             and (token.audience == self.did or envelope.broadcast)
         ):
             return decision
         return AccessDecision(
-            False, f"the token does not show that {envelope.sender.id_did} acts for {claimed} at this node"
+            False,
+            f"the token does not show that {envelope.sender.id_did} acts for {claimed_did} at this node",
         )
 
-    def _handle(
+    def _run_in_mailbox(
         self,
         envelope: Envelope,
         entry: Behavior,
@@ -315,7 +317,7 @@ class Actor:
     ) -> Payload:
         request_id = context.get_request_id() or uuid.uuid4().hex
 
-        def work() -> Payload:
+        def run_with_log_ids() -> Payload:
             with context.bind_log_ids(request=request_id):
                 return run_handler()
 
@@ -337,23 +339,24 @@ class Actor:
                 no_reply=not envelope.reply_to,
             )
             request_payload = {} if payload is None else payload
-            # Only a sender with a right chooses the trace.
-            within = "" if entry.path.startswith(PUBLIC) else envelope.traceparent
+            # Ignore the trace context of public behaviors, which anybody can invoke.
+            traceparent = "" if entry.path.startswith(PUBLIC) else envelope.traceparent
             return dispatch_invocation(
-                entry, call, request_payload, admitted.decision, topic, within=within
+                entry, call, request_payload, admitted.decision, topic, traceparent=traceparent
             ).wire()
 
-        # Anybody can make up keys, so all messages that need no right share one part.
-        is_public = bool(topic) or entry.path.startswith(PUBLIC)
-        future = self.mailbox.put(
-            work, (PUBLIC, compute_rate_limit_key(caller.address)) if is_public else (admitted.invoker.did,)
-        )
+        holder: tuple[str, ...] = (admitted.invoker.did,)
+        if topic or entry.path.startswith(PUBLIC):
+            # Anybody can generate keys, so all public messages get one share of the mailbox, divided by address.
+            holder = (PUBLIC, compute_rate_limit_key(caller.address))
+        future = self.mailbox.put(run_with_log_ids, holder)
         # Some messages expire only after hours. No connection waits that long for a handler that is stuck.
-        left_s = min((envelope.expires_ns - self._clock()) / NS, NUMBERS.envelope_max_ahead_s)
+        timeout_s = min((envelope.expires_ns - self._clock()) / NS, NUMBERS.envelope_max_ahead_s)
         if self.mailbox.waiting > NUMBERS.mailbox_workers:
+            # The wait may be long, and the handlers need database connections of their own.
             close_database_connection()
         try:
-            return future.result(timeout=max(left_s, 0.0))
+            return future.result(timeout=max(timeout_s, 0.0))
         except (FutureTimeout, CancelledError):
             future.cancel()
             raise Refusal(
@@ -366,16 +369,16 @@ class Actor:
     def _build_signed_reply(self, envelope: Envelope, payload: Payload) -> Envelope:
         reply = envelope.reply(payload, nonce=next(self._nonces), source=self.handle)
         if reply.is_expired(self._clock()):
-            # The reply inherits the expiry of the question. When that is over, the receiver would refuse the reply.
-            fresh = self._clock() + int(NUMBERS.envelope_expiry_s * NS)
+            # The reply inherits the request's expiry. Extend it, or the receiver would refuse the reply.
+            expires_ns = self._clock() + int(NUMBERS.envelope_expiry_s * NS)
             reply = Envelope(
-                reply.to, reply.behavior, reply.sender, reply.nonce, fresh, message=reply.message
+                reply.to, reply.behavior, reply.sender, reply.nonce, expires_ns, message=reply.message
             )
         return reply.sign(self._key)
 
 
 def _is_root(did: str, context: CapabilityContext) -> bool:
-    """Say whether a DID is the site's own or one of its roots."""
+    """Return whether a DID is the site's own or one of its roots."""
     return did == context.did or did in context.roots
 
 

@@ -1,8 +1,8 @@
 """Run an allowed invocation: parse the request, call the handler, write the audit log.
 
 1. The behavior's own type parses the request; a refusal names every bad field.
-2. The handler runs. Its Refusals pass through unchanged. `impact.py` notes the work that it takes something from.
-3. Any other exception is a fault of this site: the log has the traceback, the answer has the request's id.
+2. The handler runs. Its Refusals pass through unchanged. `impact.py` warns about waiting work that it affects.
+3. Any other exception is an internal error: the traceback is logged, and the response has the request id.
 4. The audit log gets an entry when the invocation was refused or failed, or when the behavior changes something.
 """
 
@@ -90,27 +90,27 @@ LIMITER = ConcurrencyLimiter(
 
 def get_behavior(path: str) -> Behavior:
     """Return the behavior of exactly this path; Refusal `unknown_behavior` names the nearest ones."""
-    entry = REGISTRY.get(path)
-    if entry is None:
+    behavior = REGISTRY.get(path)
+    if behavior is None:
         raise build_unknown_behavior_refusal(path)
-    return entry
+    return behavior
 
 
 def build_unknown_behavior_refusal(path: str, *, suggest: bool = True) -> Refusal:
-    """Return the refusal for a path without a behavior. `suggest`: compare the path with all behaviors and name
-    similar ones."""
-    near = difflib.get_close_matches(path[:255], REGISTRY.entries, n=3, cutoff=0.6) if suggest else []
-    hint = (
-        f"did you mean {' or '.join(near)}?" if near else "GET /api/v1/behaviors/ lists what this node offers"
-    )
+    """Return the refusal for an unknown path. With `suggest`, its hint lists similar paths."""
+    hint = "GET /api/v1/behaviors/ lists what this node offers"
+    if suggest:
+        similar_paths = difflib.get_close_matches(path[:255], REGISTRY.entries, n=3, cutoff=0.6)
+        if similar_paths:
+            hint = f"did you mean {' or '.join(similar_paths)}?"
     return Refusal("unknown_behavior", f"this node has no behavior {path[:255]}", status=404, hint=hint)
 
 
-def build_unauthorized_refusal(who: str, path: str, reason: str) -> Refusal:
+def build_unauthorized_refusal(invoker: str, path: str, reason: str) -> Refusal:
     """Return the refusal for a missing capability. It names the capability that is needed."""
     return Refusal(
         "not_authorized",
-        f"{who} may not invoke {path}: {reason}",
+        f"{invoker} may not invoke {path}: {reason}",
         status=403,
         hint=f"ask an administrator of this node for the capability {path}",
         capability=path,
@@ -118,74 +118,88 @@ def build_unauthorized_refusal(who: str, path: str, reason: str) -> Refusal:
 
 
 def dispatch_invocation(
-    entry: Behavior, call: Call, payload: Any, decision: AccessDecision, topic: str = "", *, within: str = ""
+    behavior: Behavior,
+    call: Call,
+    payload: Any,
+    decision: AccessDecision,
+    topic: str = "",
+    *,
+    traceparent: str = "",
 ) -> Message:
-    """Run an authorised invocation within the limits of its class. `within`: the caller's span on another site."""
-    LIMITER.acquire(entry.declared_path, topic)
+    """Run an authorized invocation within its concurrency limit. `traceparent` is a remote caller's span."""
+    # Acquire before `try`: a refused invocation holds no slot and must not release one.
+    LIMITER.acquire(behavior.declared_path, topic)
     try:
         with TRACES.span(
-            entry.declared_path,
+            behavior.declared_path,
             start=True,
-            within=within,
+            within=traceparent,
             kind="SERVER",
             request=call.request_id,
             source=call.source,
             site=call.invoker.did if call.source == "peer" else "",
-            deployment=_extract_ensemble_id(entry, call, payload) if TRACES.is_enabled else "",
+            deployment=_extract_ensemble_id(behavior, call, payload) if TRACES.is_enabled else "",
         ):
-            return run_and_audit_handler(entry, call, payload, token_chain=decision.token_keys)
+            return run_and_audit_handler(behavior, call, payload, token_chain=decision.token_keys)
     finally:
-        LIMITER.release(entry.declared_path, topic)
+        LIMITER.release(behavior.declared_path, topic)
 
 
-def _extract_ensemble_id(entry: Behavior, call: Call, payload: Any) -> str:
+def _extract_ensemble_id(behavior: Behavior, call: Call, payload: Any) -> str:
     """Return the id of the ensemble that the path or the request names; empty if there is none."""
     payload_id = payload.get("EnsembleID") if isinstance(payload, Mapping) else None
-    ensemble_id = replace(call, path=entry.path).ensemble_id or payload_id
+    ensemble_id = replace(call, path=behavior.path).ensemble_id or payload_id
     return ensemble_id if isinstance(ensemble_id, str) else ""
 
 
 def run_and_audit_handler(
-    entry: Behavior, call: Call, payload: Any, *, token_chain: Iterable[str] = ()
+    behavior: Behavior, call: Call, payload: Any, *, token_chain: Iterable[str] = ()
 ) -> Message:
     """Parse, run and record one allowed invocation. Raise Refusal when the request or the handler fails."""
-    outcome, reason = AuditEntry.Outcome.ALLOWED, ""
+    outcome = AuditEntry.Outcome.ALLOWED
+    reason = ""
     changes: list[dict[str, Any]] = []
-    started = time.perf_counter()
+    started_at = time.perf_counter()
     try:
-        with record_changes(entry.changes) as recorder:
-            request = parse_request(entry.request, payload, entry.path)
+        with record_changes(behavior.changes) as recorder:
+            request = parse_request(behavior.request, payload, behavior.path)
             if isinstance(request, OnNode) and request.node:
                 call = replace(call, node=node_named(request.node))
-            with watch_impact(entry.path, call.invoker, call.impact):
-                response = entry.handler(replace(call, path=entry.path), request)
+            with watch_impact(behavior.path, call.invoker, call.impact):
+                response = behavior.handler(replace(call, path=behavior.path), request)
         changes = recorder.document()
         return response
     except Refusal as refusal:
-        outcome, reason = AuditEntry.Outcome.REFUSED, f"{refusal.code}: {refusal.detail}"
+        outcome = AuditEntry.Outcome.REFUSED
+        reason = f"{refusal.code}: {refusal.detail}"
         raise
     except Exception as error:
-        if full := find_disk_full_refusal(error):
-            outcome, reason = AuditEntry.Outcome.FAILED, f"{full.code}: {full.detail}"
-            raise full from error
-        logger.exception("behavior %s failed, request %s", entry.path, call.request_id)
-        outcome, reason = AuditEntry.Outcome.FAILED, f"{type(error).__name__}, request {call.request_id}"
+        if disk_full := find_disk_full_refusal(error):
+            outcome = AuditEntry.Outcome.FAILED
+            reason = f"{disk_full.code}: {disk_full.detail}"
+            raise disk_full from error
+        logger.exception("behavior %s failed, request %s", behavior.path, call.request_id)
+        outcome = AuditEntry.Outcome.FAILED
+        reason = f"{type(error).__name__}, request {call.request_id}"
         raise Refusal(
             "internal_error",
-            f"{entry.path} failed unexpectedly",
+            f"{behavior.path} failed unexpectedly",
             status=500,
             hint=f"the log of this site has the cause under request {call.request_id}",
             request_id=call.request_id,
         ) from error
     finally:
-        INVOCATIONS.labels(entry.declared_path, outcome).inc()
-        INVOCATION_SECONDS.labels(entry.declared_path).observe(time.perf_counter() - started)
-        if entry.changes:
-            logger.info("%s %s", entry.path, outcome, extra={"behavior": entry.path, "source": call.source})
-        if entry.changes or outcome != AuditEntry.Outcome.ALLOWED:
+        INVOCATIONS.labels(behavior.declared_path, outcome).inc()
+        INVOCATION_SECONDS.labels(behavior.declared_path).observe(time.perf_counter() - started_at)
+        if behavior.changes:
+            logger.info(
+                "%s %s", behavior.path, outcome, extra={"behavior": behavior.path, "source": call.source}
+            )
+        # Audit after `watch_impact` has exited, so that its rollback cannot discard the entry.
+        if behavior.changes or outcome != AuditEntry.Outcome.ALLOWED:
             audit_invocation(
                 call.invoker.did,
-                entry.path,
+                behavior.path,
                 outcome,
                 call,
                 reason=reason,

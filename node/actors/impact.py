@@ -1,7 +1,7 @@
-"""Tells the caller of a command which paused, scheduled or waiting work it leaves without something.
+"""Warns the caller when a command removes something that paused, scheduled or queued work needs.
 
-No command predicts its own effect. `deployments.needs` notes which needs are met before it, and checks them again
-afterwards. For a caller who wants to be asked first, the command runs in a transaction that is rolled back.
+`deployments.needs` records which requirements are met before the command, and checks them again afterwards. If the
+caller wants to confirm first, the command runs in a transaction that is rolled back when there are warnings.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from node.actors.rules.impact import AFFECTS_WORK, CONFIRM_HEADER, FIELD
 
 logger = logging.getLogger(__name__)
 UNKNOWN: Final = "the site could not check which work needs this; its log has the cause"
-# Returns a line about each piece of work that has lost something.
+# Returns a warning for each piece of work with a requirement that is no longer met.
 Recheck = Callable[[], list[str]]
 
 
@@ -50,7 +50,7 @@ class Impact:
 
 @contextmanager
 def watch_impact(path: str, caller: Identity, impact: Impact | None) -> Iterator[None]:
-    """Add the warnings about a block, which does what the behavior `path` does, to `impact`."""
+    """Add to `impact` the warnings caused by the enclosed block, which performs the behavior `path`."""
     watch = WATCHES.get(path)
     if impact is None or watch is None or (recheck := _start_watch(watch, caller)) is None:
         yield
@@ -72,7 +72,7 @@ def watch_impact(path: str, caller: Identity, impact: Impact | None) -> Iterator
 def _start_watch(watch: ImpactWatch, caller: Identity) -> Recheck | None:
     try:
         return watch.begin(caller)
-    except Exception:  # somebody's broken work must not keep an administrator from taking their rights
+    except Exception:  # a user's broken deployment must not prevent revoking their rights
         logger.exception("listing the needs of waiting work")
         return lambda: [UNKNOWN]
 

@@ -32,7 +32,7 @@ from node.selectors import get_site_node
 
 
 def can_invoke(identity: Identity, path: str) -> bool:
-    """Say whether `identity` holds the capability for `path`: pages hide what is not allowed."""
+    """Return whether `identity` holds the capability for `path`: pages hide what is not allowed."""
     return authorize(identity, path).allowed
 
 
@@ -49,8 +49,8 @@ def invoke(
     impact: Impact | None = None,
 ) -> Message:
     """Invoke the behavior `path` as `identity` and return its response. Raise Refusal when a check fails."""
-    entry = get_behavior(path)
-    # Remembered rights only serve to draw pages. An invocation reads them again.
+    behavior = get_behavior(path)
+    # Cached rights are only for rendering pages. Reload them, so that a revocation applies immediately.
     clear_rights_cache(identity)
     decision = authorize(identity, path)
     if not decision.allowed:
@@ -77,18 +77,18 @@ def invoke(
         is_root=is_root(identity),
         impact=impact,
     )
-    return dispatch_invocation(entry, call, payload, decision)
+    return dispatch_invocation(behavior, call, payload, decision)
 
 
 def receive(
-    data: bytes | Envelope, *, remote_addr: str = "", patience: RefusalLimiter | None = None
+    data: bytes | Envelope, *, remote_addr: str = "", refusal_limiter: RefusalLimiter | None = None
 ) -> Envelope | None:
     """Handle one signed envelope, as bytes or parsed. Return the signed reply, or None when the sender wants none.
 
     Raise Refusal when no reply is possible: the bytes are no envelope, it is for another node, its sender has not
     signed it, or the sender wants no reply. Any other refusal becomes the signed reply.
 
-    `patience` counts, for `remote_addr`, every refusal before the sender is known to have the right, whether raised
-    or sent as a reply. Raise Refusal `too_many_refusals` when there were too many.
+    `refusal_limiter` counts every refusal before authorization against `remote_addr`, whether it is raised or sent
+    as a reply. Raise Refusal `too_many_refusals` above the limit.
     """
-    return get_local_actor().receive(data, remote_addr=remote_addr, patience=patience)
+    return get_local_actor().receive(data, remote_addr=remote_addr, refusal_limiter=refusal_limiter)

@@ -38,12 +38,12 @@ def consume_nonce(envelope: Envelope, now_ns: int) -> None:
     """
     purge_when_due(now_ns)
     with connections[router.db_for_write(SeenNonce)].cursor() as cursor:
-        # A database integer cannot hold a later time, and the latest one is centuries away.
-        ends_ns = min(envelope.expires_ns, 2**63 - 1)
-        cursor.execute(INSERT, [compute_nonce_key(envelope), ends_ns, FLOOR, ends_ns])
+        # Clamp to the largest 64-bit integer, which is centuries away.
+        expires_ns = min(envelope.expires_ns, 2**63 - 1)
+        cursor.execute(INSERT, [compute_nonce_key(envelope), expires_ns, FLOOR, expires_ns])
         if cursor.rowcount == 1:
             return
-    _refuse_below_floor(ends_ns, now_ns)
+    _refuse_below_floor(expires_ns, now_ns)
     raise Refusal(
         "message_replayed",
         f"message {envelope.nonce} of {envelope.sender.id_did} has been received before",
@@ -52,11 +52,12 @@ def consume_nonce(envelope: Envelope, now_ns: int) -> None:
     )
 
 
-def _refuse_below_floor(ends_ns: int, now_ns: int) -> None:
-    floor = SeenNonce.objects.filter(key=FLOOR, expires_ns__gte=ends_ns).first()
+def _refuse_below_floor(expires_ns: int, now_ns: int) -> None:
+    floor = SeenNonce.objects.filter(key=FLOOR, expires_ns__gte=expires_ns).first()
     if floor is None:
         return
-    wait_s = max(1, -(-(floor.expires_ns - now_ns) // NS))
+    remaining_ns = floor.expires_ns - now_ns
+    wait_s = max(1, (remaining_ns + NS - 1) // NS)  # rounded up
     raise Refusal(
         "message_before_restore",
         "this site was restored from a backup and cannot know whether it has received this message before",
@@ -67,15 +68,14 @@ def _refuse_below_floor(ends_ns: int, now_ns: int) -> None:
 
 
 def set_expiry_floor(until_ns: int) -> None:
-    """Refuse every message that expires before `until_ns`: after a restore, nobody knows which of them were
-    accepted."""
+    """Refuse messages that expire before `until_ns`, because a restore may have lost their nonces."""
     SeenNonce.objects.update_or_create(key=FLOOR, defaults={"expires_ns": until_ns})
 
 
 def purge_expired_nonces(now_ns: int) -> int:
     """Delete the nonces whose envelopes expired at least `nonce_kept_after_s` ago, and return how many."""
-    before = now_ns - int(NUMBERS.nonce_kept_after_s * NS)
-    return SeenNonce.objects.filter(expires_ns__lt=before).delete()[0]
+    cutoff_ns = now_ns - int(NUMBERS.nonce_kept_after_s * NS)
+    return SeenNonce.objects.filter(expires_ns__lt=cutoff_ns).delete()[0]
 
 
 def purge_when_due(now_ns: int) -> None:

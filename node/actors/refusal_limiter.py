@@ -1,4 +1,4 @@
-"""How many refusals one address may cause, at all processes of the site together.
+"""Limits the refusals that one address may cause, across all processes of the site.
 
 Refusals are limited because each costs a signature check and a row of the audit log, and the sender needs no account.
 """
@@ -17,9 +17,10 @@ from node.actors.rules.limits import compute_rate_limit_key
 
 
 class RefusalLimiter:
-    """A bucket for each address: `burst` refusals at once, `per_s` more each second.
+    """A token bucket per address, which holds `burst` refusals and refills at `per_s` a second.
 
-    Only a refusal asks the cache. So a process turns an address away after its own first refusal beyond the limit.
+    The shared cache is read only on a refusal, so each process blocks an address only after it has itself seen one
+    refusal over the limit.
     """
 
     def __init__(self, per_s: float, burst: float, clock: Callable[[], float] = time.time) -> None:
@@ -31,8 +32,8 @@ class RefusalLimiter:
 
     def require_below_limit(self, address: str) -> None:
         """Raise Refusal `too_many_refusals`, with the time to wait, when the address has caused too many."""
-        if (left := self.count_remaining(address)) < 1:
-            wait_s = math.ceil((1 - left) / self._buckets.per_s)
+        if (remaining := self.count_remaining(address)) < 1:
+            wait_s = math.ceil((1 - remaining) / self._buckets.per_s)
             raise Refusal(
                 "too_many_refusals",
                 f"too many messages from {compute_rate_limit_key(address)} have been refused",
@@ -48,23 +49,22 @@ class RefusalLimiter:
 
 @dataclass(frozen=True, slots=True)
 class RemoteCaller:
-    """The address of a sender. `with caller:` counts a refusal raised in the block, unless it is a fault of this
-    site."""
+    """A sender's address. `with caller:` counts a Refusal raised in the block against it, except for a 5xx."""
 
     address: str
-    patience: RefusalLimiter | None = None
+    limiter: RefusalLimiter | None = None
 
     def require_below_limit(self) -> None:
         """Raise Refusal `too_many_refusals` when the address has caused too many."""
-        if self.patience is not None:
-            self.patience.require_below_limit(self.address)
+        if self.limiter is not None:
+            self.limiter.require_below_limit(self.address)
 
     def __enter__(self) -> None:
         """Enter the block."""
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
         """Count the refusal that ended the block, if one did."""
-        if self.patience is None or not isinstance(error, Refusal):
+        if self.limiter is None or not isinstance(error, Refusal):
             return
         if error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
-            self.patience.record_refusal(self.address)
+            self.limiter.record_refusal(self.address)

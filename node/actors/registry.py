@@ -54,7 +54,9 @@ class Call:
     @property
     def ensemble_id(self) -> str:
         """The ensemble that `path` names: `/dms/ensemble/<id>/...`; empty for other paths."""
-        return self.path.removeprefix(ENSEMBLE).partition("/")[0] if self.path.startswith(ENSEMBLE) else ""
+        if not self.path.startswith(ENSEMBLE):
+            return ""
+        return self.path.removeprefix(ENSEMBLE).partition("/")[0]
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +91,9 @@ class Behavior:
     @property
     def doc(self) -> str:
         """The first paragraph of the handler's docstring, on one line."""
-        return " ".join((self.handler.__doc__ or "").strip().split("\n\n")[0].split())
+        docstring = (self.handler.__doc__ or "").strip()
+        first_paragraph = docstring.split("\n\n")[0]
+        return " ".join(first_paragraph.split())
 
     @property
     def public(self) -> bool:

@@ -32,7 +32,7 @@ class Site:
         self.owner = owner
         self.executors = registry.get_executors(node.identity.did)
         self.runner = HealthCheckRunner(
-            node.pk, self.executors, begin=lambda _, work: work(), alarm=HealthWakeup()
+            node.pk, self.executors, spawn=lambda _, work: work(), wakeup=HealthWakeup()
         )
 
     @property

@@ -1,1 +1,1 @@
-"""Makes this node do what its site wants: prepares, starts, stops and collects the instances that are placed on it."""
+"""Brings this node to its desired state: prepares, starts, stops and collects the instances placed on it."""

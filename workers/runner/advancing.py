@@ -1,4 +1,4 @@
-"""Hands the deployments that have news to the engine, in batches."""
+"""Passes changed deployments to the engine in batches."""
 
 from __future__ import annotations
 
@@ -21,70 +21,82 @@ from node.workers.rules import is_on_worker_node
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.runtime.threads import Spawn
 
-# While news keep coming, the engine works for a quarter of the time, until its batches are full: those cost less.
+# Under steady load, each round is followed by a pause three times as long. Changes accumulate meanwhile, and a
+# larger batch costs less per deployment.
 PAUSE_FACTOR: Final = 3
 PAUSE_MAX_S: Final = 1.0
 
 
 class DeploymentAdvancer:
-    """Advances deployments in one thread at a time. What comes meanwhile is the next batch.
+    """Advances deployments in one thread at a time. Those submitted meanwhile form the next batch.
 
-    `list_blocked` returns the deployments that have to wait. Whoever holds one back advances it afterwards.
+    Deployments that `list_blocked` returns are skipped. The code that blocks one must submit it again afterwards.
     """
 
     def __init__(self, spawn: Spawn, list_blocked: Callable[[], Set[str]]) -> None:
-        self._spawn, self._list_blocked = spawn, list_blocked
+        self._spawn = spawn
+        self._list_blocked = list_blocked
         self._lock = threading.Lock()
-        self._due: dict[str, Context] = {}  # each with the ids of the request for which it works
+        self._due: dict[str, Context] = {}  # deployment id -> context with its log ids
         self._busy = False
 
     def advance(
         self, deployment_ids: Iterable[str], requests: Mapping[str, str] = MappingProxyType({})
     ) -> None:
-        """Advance deployments now, or with the next batch if another thread is at it.
+        """Advance deployments now, or in the next batch if another thread is already advancing some.
 
-        `requests` has the id of the request for which a deployment advances, unless that is the caller's.
+        `requests` maps a deployment id to the request id for its log lines. The default is the caller's request id.
         """
         with self._lock:
-            for key in deployment_ids:
-                with bind_log_ids(request=requests.get(key, "")):
-                    self._due[key] = copy_context()
+            for deployment_id in deployment_ids:
+                with bind_log_ids(request=requests.get(deployment_id, "")):
+                    self._due[deployment_id] = copy_context()
             if self._busy or not self._due:
                 return
             self._busy = True
+        # Outside the lock, so that other threads can submit deployments while the engine runs.
         self._run_round(after_s=0.0)
 
     def _run_round(self, after_s: float) -> None:
-        started_at, due = time.monotonic() + after_s, {}
+        started_at = time.monotonic() + after_s
+        due = {}
         try:
             sleep_unless_stopping(after_s)
             with self._lock:
-                due, self._due = self._due, {}
+                due = self._due
+                self._due = {}
             self._advance_in_batches(due)
         finally:
             with self._lock:
-                self._busy = more = bool(due and self._due)
-                may_grow = len(due.keys() | self._due.keys()) > 1 and len(self._due) < NUMBERS.steps_at_once
-            if more:
-                after_s = (
-                    min(PAUSE_MAX_S, PAUSE_FACTOR * (time.monotonic() - started_at)) if may_grow else 0.0
-                )
-                self._spawn(partial(self._run_round, after_s))
+                # Check and clear `_busy` under one lock, or a deployment submitted in between would be missed.
+                has_next_round = bool(due and self._due)
+                self._busy = has_next_round
+                has_several_deployments = len(due.keys() | self._due.keys()) > 1
+                is_batch_full = len(self._due) >= NUMBERS.steps_at_once
+            if has_next_round:
+                pause_s = 0.0
+                if has_several_deployments and not is_batch_full:
+                    pause_s = min(PAUSE_MAX_S, PAUSE_FACTOR * (time.monotonic() - started_at))
+                self._spawn(partial(self._run_round, pause_s))
 
     def _advance_in_batches(self, due: dict[str, Context]) -> None:
-        def work(batch: Sequence[str]) -> None:
+        def advance_batch(batch: Sequence[str]) -> None:
             if len(batch) == 1:
                 due[batch[0]].copy().run(deployment_advance, batch[0])
             else:
                 Context().run(advance_deployments, batch)
 
-        # A span belongs to the trace of one deployment.
-        size, left = 1 if TRACES.is_enabled else NUMBERS.steps_at_once, list(due)
-        while left:
+        # Tracing turns batching off, because a span belongs to the trace of a single deployment.
+        batch_size = 1 if TRACES.is_enabled else NUMBERS.steps_at_once
+        remaining = list(due)
+        while remaining:
             raise_if_stopping()
             blocked = self._list_blocked()
-            batch, left = [key for key in left[:size] if key not in blocked], left[size:]
+            batch = [
+                deployment_id for deployment_id in remaining[:batch_size] if deployment_id not in blocked
+            ]
+            remaining = remaining[batch_size:]
             if batch and is_on_worker_node():  # only the host node has the key for bids and tokens
                 enqueue_now(ADVANCE_TASK, *batch, queue="orchestrator")
             elif batch:
-                run_batch_isolating_failures(work, batch)
+                run_batch_isolating_failures(advance_batch, batch)

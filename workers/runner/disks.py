@@ -1,4 +1,4 @@
-"""Ends the allocations that use more disk than they may."""
+"""Kills allocations that exceed their disk limit."""
 
 from __future__ import annotations
 
@@ -35,23 +35,23 @@ def compute_offered_disk(view: LedgerView) -> int:
 
 
 def enforce_disk_limit(allocation: Allocation, in_volumes: int = 0) -> int:
-    """Kill an allocation that has written more than it may, with the cause `disk_limit`. Warn when it is near.
+    """Kill an allocation that exceeds its disk limit, or warn if it is close. Return the bytes it still uses.
 
-    `in_volumes` is the number of bytes by which it has made its volumes grow. Return the bytes that it still uses.
+    `in_volumes` is the number of bytes that it has added to its volumes.
     """
     granted = compute_allocation_limits(allocation).disk_bytes
     try:
         used = measure_disk(allocation, in_volumes)
         if used * 100 < granted * WARNED_AT[0]:
             return used
-        place = partial(
+        describe_location = partial(
             describe_largest_disk_use, allocation, get_allocation_executor(allocation), used - in_volumes
         )
         if used <= granted:
-            warn_near_disk_limit(allocation, used, granted, place)
+            warn_near_disk_limit(allocation, used, granted, describe_location)
             return used
-        part = f" ({in_volumes} of them to its volumes)" if in_volumes else ""
-        detail = f"wrote {used} bytes{part}, {granted} were granted; most of them are in {place()}"
+        volume_note = f" ({in_volumes} of them to its volumes)" if in_volumes else ""
+        detail = f"wrote {used} bytes{volume_note}, {granted} were granted; most of them are in {describe_location()}"
         _kill_for_disk(allocation, detail)
     except ExecutorError as error:
         logger.warning("measuring %s: %s", allocation.execution_id, error.detail)
@@ -59,20 +59,20 @@ def enforce_disk_limit(allocation: Allocation, in_volumes: int = 0) -> int:
 
 
 def evict_for_disk_pressure(node: Node, used: Mapping[Allocation, int]) -> None:
-    """End allocations if all together use more disk than the node offers, those furthest over their reservation first.
+    """Kill allocations if their total disk use exceeds the offer, those furthest over their reservation first.
 
     `used`: the bytes that each running allocation uses.
     """
-    reserved = {holder: holder.resources.disk_bytes for holder in used}
+    reserved = {allocation: allocation.resources.disk_bytes for allocation in used}
     if not compute_overuse(used, reserved):
-        return  # reservations always fit, so this needs no look at the ledger
+        return  # reservations always fit, so skip the ledger query
     view = ledger(node)
-    for holder in choose_overusers_to_stop(used, reserved, compute_offered_disk(view)):
-        together = f"filled the {format_byte_size(view.onboarded.disk_bytes)} of disk"
+    for allocation in choose_overusers_to_stop(used, reserved, compute_offered_disk(view)):
+        summary = f"filled the {format_byte_size(view.onboarded.disk_bytes)} of disk"
         try:
-            _kill_for_disk(holder, describe_overuse_stop(together, used[holder], reserved[holder]))
+            _kill_for_disk(allocation, describe_overuse_stop(summary, used[allocation], reserved[allocation]))
         except ExecutorError as error:
-            logger.warning("ending %s: %s", holder.execution_id, error.detail)
+            logger.warning("ending %s: %s", allocation.execution_id, error.detail)
 
 
 def _kill_for_disk(allocation: Allocation, detail: str) -> None:

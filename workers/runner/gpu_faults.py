@@ -1,7 +1,7 @@
-"""Finds this node's faulty cards, tells their failures from those of workloads, and puts them back into use.
+"""Detects faulty GPUs, distinguishes their failures from workload failures, and re-enables recovered GPUs.
 
-No error message is trusted, because a guest can choose its words. A card is faulty only if the driver has lost it, or
-if the node's own container fails with it and runs without it.
+Error messages are not trusted, because a workload can forge them. A GPU is faulty only if the driver no longer
+reports it, or if the node's test container fails with the GPU and succeeds without it.
 """
 
 from __future__ import annotations
@@ -43,14 +43,15 @@ def require_working_gpus(allocation: Allocation) -> None:
 
 
 def examine_gpus_after(allocation: Allocation, ending: ExecutionEnd) -> ExecutionEnd:
-    """Return the end of an attempt, with a faulty card as its cause if there is one. That card is taken out."""
+    """Return `ending`, with the cause `GPU_FAILED` if one of the attempt's GPUs is faulty. Record that fault."""
     if not allocation.resources.gpus:
         return ending
-    # With the last sample, the load of this attempt would look like that of the machine's owner.
+    # Take a new sample: the previous one includes this attempt's load, which would be attributed to the machine's
+    # owner.
     reported = {Gpu.parse(use).identity for use in record_usage_sample(allocation.node).gpus}
-    # Running programs outlast an update of the driver, so that explains no crash.
+    # Running programs survive a driver update, so a driver problem does not explain a crash.
     may_be_lost = ending.cause in CRASHES | {Cause.KILLED} and not _read_driver_problem()
-    result = ending
+    revised_ending = ending
     for gpu in allocation.resources.gpus:
         problem = None
         if ending.cause is Cause.START_FAILED:
@@ -58,10 +59,10 @@ def examine_gpus_after(allocation: Allocation, ending: ExecutionEnd) -> Executio
         elif may_be_lost and gpu.identity not in reported:
             problem = NOT_REPORTED
         if problem:
-            with suppress(Refusal):  # an attempt that was written off may outlast the offer
+            with suppress(Refusal):  # the node may have been offboarded since the attempt was abandoned
                 record_gpu_fault(allocation.node, gpu, problem)
-            result = replace(ending, cause=Cause.GPU_FAILED, detail=f"{gpu.label}: {problem}")
-    return ending if allocation.stopping else result
+            revised_ending = replace(ending, cause=Cause.GPU_FAILED, detail=f"{gpu.label}: {problem}")
+    return ending if allocation.stopping else revised_ending
 
 
 @dataclass(slots=True)
@@ -72,10 +73,11 @@ class GpuWatch:
     checked_at: dict[str, float] = field(default_factory=dict)
 
     def review(self, node: Node, uses: Iterable[GpuUse]) -> list[Gpu]:
-        """Record new faults, and check the known ones again. Return the cards on which nothing can still compute."""
+        """Record new faults and recheck known ones. Return the GPUs missing from two consecutive samples."""
         if (offer := find_onboarding(node)) is None:
             return []
-        reported, missing = {use.gpu.identity for use in uses}, set()
+        reported = {use.gpu.identity for use in uses}
+        missing = set()
         for gpu in read_row_resources(offer, node).gpus:
             key = make_gpu_key(gpu)
             if gpu.identity not in reported:
@@ -87,12 +89,12 @@ class GpuWatch:
                 if not driver_problem:
                     missing.add(gpu)
             elif key in offer.gpu_faults:
-                self._check_again(node, gpu, key)
+                self._recheck_faulty_gpu(node, gpu, key)
         lost = list(missing & self.missing_before)  # one sample may be a glitch
         self.missing_before = frozenset(missing)
         return lost
 
-    def _check_again(self, node: Node, gpu: Gpu, key: str) -> None:
+    def _recheck_faulty_gpu(self, node: Node, gpu: Gpu, key: str) -> None:
         if key in self.checked_at and time.monotonic() < self.checked_at[key] + NUMBERS.gpu_recheck_s:
             return
         problem = _check_card(gpu)

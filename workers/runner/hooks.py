@@ -1,4 +1,4 @@
-"""Runs the `pre_stop` hooks of an allocation. Whatever they do, its stop follows."""
+"""Runs an allocation's `pre_stop` hooks. The allocation is stopped even if they fail."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from workers.runner.job import InstanceWork
 
 
 def run_pre_stop_hooks(job: InstanceWork, executor: Runtime, grace_s: float) -> None:
-    """Run the hooks of an instance that runs, and put a failure on the timeline.
+    """Run a running instance's hooks, and record a failure on the timeline.
 
-    Together they get its grace period, but at least `PRE_STOP_MIN_S`. The end of its lease cuts them short.
+    The hooks share the grace period, but get at least `PRE_STOP_MIN_S`. They are cancelled when the lease ends.
     """
     allocation = job.allocation
     spec = allocation.parsed_spec
     hooks = spec.workload.hooks_before_stop if spec.executor == "docker" else []
     if not hooks or allocation.status != Allocation.Status.RUNNING:
         return
-    within_s, covers = max(grace_s, PRE_STOP_MIN_S), load_secret_masks(allocation)
-    if any(hook.privileged for hook in hooks) and "privileged" not in load_allowance_names(
-        allocation.node, allocation.owner
-    ):
+    within_s = max(grace_s, PRE_STOP_MIN_S)
+    masks = load_secret_masks(allocation)
+    needs_privilege = any(hook.privileged for hook in hooks)
+    if needs_privilege and "privileged" not in load_allowance_names(allocation.node, allocation.owner):
         failure = "its pre_stop hooks did not run, because the allowance privileged is withdrawn"
     else:
         job.report_progress("runs its pre_stop hooks")
@@ -35,10 +35,10 @@ def run_pre_stop_hooks(job: InstanceWork, executor: Runtime, grace_s: float) -> 
             allocation.execution_id,
             hooks,
             within_s=within_s,
-            covers=covers,
+            covers=masks,
             cancelled=lambda: compute_stop_grace_s(allocation, timezone.now(), within_s) < within_s,
         )
     if failure:
         record_node_notice(
-            allocation, f"{covers.mask_text(failure)}; attempt {allocation.attempt} is stopped all the same"
+            allocation, f"{masks.mask_text(failure)}; attempt {allocation.attempt} is stopped all the same"
         )

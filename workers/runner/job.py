@@ -1,4 +1,4 @@
-"""The state that an action and the runner share while the action is under way."""
+"""State shared between a running action and the runner."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from deployments.lifecycle.allocation.rules.assignments import InstanceReport, R
 from deployments.models import Allocation
 from node.workers.stopping import raise_if_stopping
 
-# An action is a generator. It yields a report, and goes on with the receipt when the site has stored it.
+# An action is a generator. It yields a report and is resumed with a receipt once the report is stored.
 ActionSteps = Generator[InstanceReport, ReportReceipt, None]
 PROGRESS_EVERY_S: Final = 0.5
 
 
 class AttemptFields(TypedDict):
-    """The members that every report has."""
+    """The fields that identify the attempt in every report."""
 
     key: str
     deployment_id: str
@@ -26,7 +26,7 @@ class AttemptFields(TypedDict):
 
 
 def build_attempt_fields(allocation: Allocation) -> AttemptFields:
-    """Return the members of a report about the present attempt of an instance."""
+    """Return the report fields for an instance's current attempt."""
     return AttemptFields(
         key=allocation.pk, deployment_id=allocation.deployment_id, attempt=allocation.attempt
     )
@@ -34,32 +34,33 @@ def build_attempt_fields(allocation: Allocation) -> AttemptFields:
 
 @dataclass(eq=False)
 class InstanceWork:
-    """The work on one instance, whose row was read when it began. `ring` asks the runner for a pass."""
+    """The state of one action. `allocation` was loaded when the action started and is not refreshed."""
 
     allocation: Allocation
-    ring: Callable[[], object] = lambda: None
+    wake_runner: Callable[[], object] = lambda: None
     # The runner sets this when the site no longer wants the start.
-    unwanted: bool = False
+    cancel_requested: bool = False
     # The action sets these.
     progress: str = ""
-    ended: list[str] = field(default_factory=list)  # executions whose ends it has seen
-    pause_s: float = 0.0  # until the next action of its kind
-    has_news: bool = False  # for the engine
-    _rung_at: float = 0.0
+    ended: list[str] = field(default_factory=list)  # ids of executions found to have ended
+    pause_s: float = 0.0  # delay before this action may be repeated
+    needs_advance: bool = False  # whether the engine should advance the deployment
+    _woke_runner_at: float = 0.0
 
     def report_progress(self, text: str = "") -> None:
-        """Show people what the action does. Raise Interrupted if the worker is stopping."""
+        """Set the progress text that users see. Raise Interrupted if the worker is stopping."""
         raise_if_stopping()
         self.progress = text or self.progress
-        if text and time.monotonic() - self._rung_at >= PROGRESS_EVERY_S:
-            self._rung_at = time.monotonic()
-            self.ring()
+        if text and time.monotonic() - self._woke_runner_at >= PROGRESS_EVERY_S:
+            self._woke_runner_at = time.monotonic()
+            self.wake_runner()
 
     def is_cancelled(self) -> bool:
-        """Say whether a start is to be given up. Raise Interrupted if the worker is stopping."""
+        """Return whether the start was cancelled. Raise Interrupted if the worker is stopping."""
         raise_if_stopping()
-        return self.unwanted
+        return self.cancel_requested
 
-    def wait(self, text: str = "") -> None:
-        """Leave the work to the next sweep, or to the next change of its deployment, and say what it waits for."""
-        self.progress, self.pause_s = text, NUMBERS.sweep_idle_s
+    def retry_later(self, text: str = "") -> None:
+        """Have the action retried at the next sweep or change of its deployment. `text` is the reason shown."""
+        self.progress = text
+        self.pause_s = NUMBERS.sweep_idle_s

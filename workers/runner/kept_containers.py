@@ -1,4 +1,4 @@
-"""Measures the containers and sandboxes that stay after their end, so that they count as disk."""
+"""Measures containers and sandboxes that are kept after they exit, so that the ledger counts their disk use."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from workers.executors.base import ExecutionState, Executor, Runtime
 
 
 def measure_if_kept(allocation: Allocation, executor: Executor) -> None:
-    """Store the size of an ended execution that may stay. Call it before the allocation's line is released."""
+    """Record the size of an ended execution that may be kept.
+
+    Call this before releasing its reservation, or its disk space would briefly count as free.
+    """
     if (
         _can_be_kept(allocation)
         and executor.inspect(allocation.execution_id).state is not ExecutionState.GONE
@@ -24,7 +27,7 @@ def measure_if_kept(allocation: Allocation, executor: Executor) -> None:
 
 
 def remove_unless_kept(allocation: Allocation, executor: Runtime) -> None:
-    """Remove the execution of an attempt whose end is recorded, unless it stays."""
+    """Remove the execution of an attempt whose end is recorded, unless it is kept."""
     if not _can_be_kept(allocation):
         executor.remove(allocation.execution_id)
     elif not list_kept_containers().filter(pk=allocation.pk).exists():
@@ -37,10 +40,12 @@ def remove_unless_kept(allocation: Allocation, executor: Runtime) -> None:
 def reconcile_kept_containers(
     node: Node, executor: Executor, execution_ids: Mapping[str, str], listed_at: datetime
 ) -> None:
-    """Make the rows match the kept executions that the executor had at `listed_at`: their ids by allocation.
+    """Update the KeptContainer rows to match the executor's listing from `listed_at`.
 
-    Somebody may have removed one by hand, or the engine did not tell its size at its end.
+    `execution_ids` maps allocation ids to execution ids. The rows differ if a container was removed by hand, or
+    could not be measured when it exited.
     """
+    # A row written after the listing is not stale, although the listing lacks its container.
     rows = KeptContainer.objects.filter(node=node, executor=executor.name)
     delete_kept_container_rows(
         rows.filter(measured_at__lt=listed_at).exclude(allocation_id__in=list(execution_ids))

@@ -1,7 +1,7 @@
-"""Makes the names and load balancers on this node what the rows say, and takes leaving instances out of service.
+"""Syncs this node's DNS names and load balancers with the database, and drains instances before they stop.
 
-`sync_names` compares and never asks what has happened, so whoever changes a row calls it, and the periodic comparison
-mends what a killed worker or a restarted engine has left.
+`sync_names` is idempotent and depends only on the current rows. Call it after changing one. Periodic reconciliation
+calls it too, to recover from a killed worker or a restarted engine.
 """
 
 from __future__ import annotations
@@ -35,15 +35,17 @@ logger = logging.getLogger(__name__)
 
 
 def sync_names(deployment_id: str, *, ready: Collection[str] = ()) -> None:
-    """Arrange the names of a deployment. The instances `ready` are about to count as up. Raise ExecutorError."""
+    """Apply a deployment's DNS names, treating the instances in `ready` as up. May raise ExecutorError."""
     _sync_local_names(deployment_id, ready)
     membership_sync.report_network_changes(deployment_id)
 
 
 def _sync_local_names(deployment_id: str, ready: Collection[str] = ()) -> None:
     node_id, did = get_local_node_ids()
-    if executor := get_executors(did).get(find_layout_executor(deployment_id, node_id) or ""):
-        # The rows are read in turn, or an older reading could undo a newer one. Deployments share 16 locks.
+    executor_name = find_layout_executor(deployment_id, node_id) or ""
+    if executor := get_executors(did).get(executor_name):
+        # Load and apply under one lock, or a stale layout could overwrite a newer one.
+        # The first hex digit of the id selects one of 16 lock files.
         with hold_file_lock(settings.DMS_HOME.path("run", f"names-{deployment_id[:1]}.lock")):
             layout = load_name_layout(node_id, deployment_id, ready)
             if layout.balancers:  # a load balancer may be the first in a new network
@@ -60,13 +62,13 @@ def _log_and_retry_later(deployment_id: str) -> Iterator[None]:
 
 
 def try_sync_names(deployment_id: str) -> None:
-    """Do the same, and leave a fault to the next comparison."""
+    """Call `sync_names`, but only log an ExecutorError. The next reconciliation retries."""
     with _log_and_retry_later(deployment_id):
         sync_names(deployment_id)
 
 
 def sync_instance_names(allocation: Allocation) -> None:
-    """Arrange the names after the start or the end of an instance. A plain launch changes none."""
+    """Sync DNS names after an instance has started or ended, if that can have changed them."""
     deployment = allocation.deployment
     if allocation.executor not in EXECUTORS_WITH_NAMES:
         return
@@ -78,28 +80,35 @@ def sync_instance_names(allocation: Allocation) -> None:
 
 
 class _DrainCutShortError(Exception):
-    """An instance has lost the rest of its `drain_period`."""
+    """The instance's `drain_period` was revoked during the drain."""
 
 
 def drain_connections(job: InstanceWork) -> bool:
-    """Lead new connections past an instance that is about to stop, and let it finish the open ones.
+    """Route new connections away from an instance that is about to stop, and wait for the open ones.
 
-    Return False if no other instance goes on with its work, and it has asked for no time of its own.
+    Return False without draining if it has neither a running substitute nor a drain period.
     """
-    allocation, started_at = job.allocation, time.monotonic()
-    chosen_s = resolve_drain_period_s(allocation)
-    if not (chosen_s or has_running_substitute(allocation)):
+    allocation = job.allocation
+    started_at = time.monotonic()
+    drain_period_s = resolve_drain_period_s(allocation)
+    if not (drain_period_s or has_running_substitute(allocation)):
         return False
-    # A model may think for long between two parts of an answer, so a chosen time takes no pause for its end.
-    within_s, quiet_s = chosen_s or NUMBERS.allocation_drain_s, chosen_s or NUMBERS.allocation_drain_quiet_s
-    if chosen_s and not allocation.parsed_spec.drain_s:
-        quiet_s = NUMBERS.shrink_drain_quiet_s  # by default, a neighbour's idle connection must not hold it
+    # The drain ends after `timeout_s`, or once the connections have been idle for `quiet_s`.
+    timeout_s = drain_period_s or NUMBERS.allocation_drain_s
+    if not drain_period_s:
+        quiet_s = NUMBERS.allocation_drain_quiet_s
+    elif allocation.parsed_spec.drain_s:
+        # An explicit period also covers idle connections: a language model may pause for long within a response.
+        quiet_s = drain_period_s
+    else:
+        # With the default period, another service's idle connection must not delay the stop.
+        quiet_s = NUMBERS.shrink_drain_quiet_s
     checked_at = started_at
 
     def on_wait() -> None:
         nonlocal checked_at
         job.report_progress("finishing its connections" if time.monotonic() - started_at > 1 else "")
-        if chosen_s and time.monotonic() - checked_at > NUMBERS.sweep_pending_s:
+        if drain_period_s and time.monotonic() - checked_at > NUMBERS.sweep_pending_s:
             checked_at = time.monotonic()
             if not resolve_drain_period_s(allocation):
                 raise _DrainCutShortError
@@ -107,7 +116,7 @@ def drain_connections(job: InstanceWork) -> bool:
     sync_instance_names(allocation)
     try:
         with suppress(_DrainCutShortError):
-            get_allocation_executor(allocation).drain(allocation.execution_id, within_s, quiet_s, on_wait)
+            get_allocation_executor(allocation).drain(allocation.execution_id, timeout_s, quiet_s, on_wait)
     except ExecutorError as error:
         logger.warning("draining %s: %s; it is stopped all the same", allocation.pk, error.detail)
     job.progress = ""

@@ -21,12 +21,12 @@ class OwnerWatch:
         self._used_since: dict[str, datetime] = {}
 
     def review(self, used: Iterable[Gpu], now: datetime) -> None:
-        """Take the cards that the owner uses at this moment, and reclaim those that are in use for long enough."""
+        """Record which GPUs the owner is using now, and reclaim those that have been in use long enough."""
         self._used_since = {key: self._used_since.get(key, now) for key in map(make_gpu_key, used)}
-        # Samples are not exactly periodic, and a second must not cost the owner a whole period.
-        enough_s = NUMBERS.gpu_reclaim_after_s - 1
-        lasting = {
-            key for key, since in self._used_since.items() if (now - since).total_seconds() >= enough_s
+        # Allow a second of sampling jitter, which would otherwise delay the reclaim by a whole interval.
+        threshold_s = NUMBERS.gpu_reclaim_after_s - 1
+        keys_to_reclaim = {
+            key for key, since in self._used_since.items() if (now - since).total_seconds() >= threshold_s
         }
-        if lasting and (offer := find_onboarded_resources(self._node)):
-            reclaim_gpus(self._node, lasting.intersection(map(make_gpu_key, offer.gpus)), now)
+        if keys_to_reclaim and (offer := find_onboarded_resources(self._node)):
+            reclaim_gpus(self._node, keys_to_reclaim.intersection(map(make_gpu_key, offer.gpus)), now)

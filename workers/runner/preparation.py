@@ -1,4 +1,4 @@
-"""Gets an allocation everything that can fail before it runs, while what it replaces still runs."""
+"""Does the steps of a start that can fail in advance, while the instance being replaced still runs."""
 
 from __future__ import annotations
 
@@ -20,52 +20,51 @@ from workers.streams.log.source import AttemptLog, store_attempt_log
 
 
 def prepare_attempt(job: InstanceWork) -> PreparedReport:
-    """Bring the files, the secrets and the image of an upcoming attempt to this node, and check what its start needs.
+    """Fetch the files, secrets and image of an upcoming attempt, and check that it can start.
 
-    Volumes and ports stay untouched, and a repetition is harmless. Raise ExecutorError with a named cause, and Awaited
-    if its secrets cannot be had now.
+    Idempotent, and touches neither volumes nor ports. Raise ExecutorError on failure, and SecretsUnavailableError if
+    the secrets cannot be fetched yet.
     """
     attempt = job.allocation
-    request = attach_secrets(
-        attach_input_files(build_execution_request(job, make_folders=False), attempt), attempt
-    )
+    request = build_execution_request(job, make_folders=False)
+    request = attach_input_files(request, attempt)
+    request = attach_secrets(request, attempt)
     run_reclaiming_disk(attempt.node, partial(get_allocation_executor(attempt).prepare, request))
     if request.workload.build and AttemptLog(attempt, attempt.attempt).has_output():
-        store_attempt_log(attempt)  # it may never start
+        store_attempt_log(attempt)  # keep the build log even if the attempt never starts
     if attempt.deployment.running_at is None:
         return PreparedReport(**build_attempt_fields(attempt))
     running = attempt.deployment.allocations.filter(node=attempt.node_id, status=Allocation.Status.RUNNING)
     predecessor = running.filter(name=attempt.name).first()
-    # A further copy opens the ports of the others. The members of a group have different tasks.
-    sibling = predecessor or (
-        None if attempt.parsed_spec.group else running.filter(build_replicas_filter(attempt)).first()
-    )
-    gap = (
-        _describe_overlap_obstacle(attempt, predecessor, request)
-        if predecessor and attempt.name not in attempt.in_way
-        else ""
-    )
+    sibling = predecessor
+    if sibling is None and not attempt.parsed_spec.group:
+        # A new replica should open the same ports as the others. Members of a group may have different roles.
+        sibling = running.filter(build_replicas_filter(attempt)).first()
+    overlap_obstacle = ""
+    if predecessor and attempt.name not in attempt.in_way:
+        overlap_obstacle = _describe_overlap_obstacle(attempt, predecessor, request)
     return PreparedReport(
-        **build_attempt_fields(attempt), open_before=_list_expected_ports(attempt, sibling), gap=gap
+        **build_attempt_fields(attempt),
+        open_before=_list_expected_ports(attempt, sibling),
+        gap=overlap_obstacle,
     )
 
 
 def _list_expected_ports(attempt: Allocation, sibling: Allocation | None) -> tuple[str, ...]:
-    """Return the ports that an instance of an update has to open, because one `sibling` it has them open."""
+    """Return the ports that a new instance is expected to open: those on which `sibling` listens."""
     if sibling is None:
-        return (UNKNOWN,) if attempt.parsed_spec.copy_of and not attempt.parsed_spec.group else ()
-    ports = (
-        get_allocation_executor(attempt).find_listening_ports(sibling.execution_id)
-        if sibling.executor == attempt.executor
-        else None
-    )
+        is_replica = attempt.parsed_spec.copy_of and not attempt.parsed_spec.group
+        return (UNKNOWN,) if is_replica else ()
+    if sibling.executor != attempt.executor:
+        return ()
+    ports = get_allocation_executor(attempt).find_listening_ports(sibling.execution_id)
     return tuple(sorted(ports or ()))
 
 
 def _describe_overlap_obstacle(
     attempt: Allocation, predecessor: Allocation, request: ExecutionRequest
 ) -> str:
-    """Return why the instance before has to end first, as far as only this node knows it."""
+    """Return a node-local reason why the predecessor must stop first, or an empty string."""
     order = (attempt.parsed_spec.update or UpdateSpec()).order
     if order != START_FIRST and any(volume.unnamed for volume in predecessor.parsed_spec.volumes):
         return ONE_WRITER

@@ -1,4 +1,4 @@
-"""Finds out which instances on this node have got up, and gives them their names before their rows say so."""
+"""Detects which instances on this node are ready, assigns their DNS names, and marks them as up."""
 
 from __future__ import annotations
 
@@ -22,53 +22,70 @@ from workers.runner.names import sync_names
 
 
 def record_ready_instances(job: InstanceWork) -> None:
-    """Note which instances of the job's deployment are up on this node. It writes their rows, and has no report."""
-    deployment, node, now = job.allocation.deployment, job.allocation.node, timezone.now()
-    ready, opening, stuck = [], False, False
-    for row in list_up_candidates(node.pk, now).filter(deployment=deployment).defer("spec"):
+    """Mark the deployment's ready instances as up. Unlike other actions, this writes rows and yields no report."""
+    deployment = job.allocation.deployment
+    node = job.allocation.node
+    now = timezone.now()
+    ready = []
+    awaits_port = False
+    executor_failed = False
+    for instance in list_up_candidates(node.pk, now).filter(deployment=deployment).defer("spec"):
         try:
-            executor = get_executors(node.identity.did).get(row.executor)
-            if executor is None or executor.inspect(row.execution_id).state is not ExecutionState.RUNNING:
-                job.ended.append(row.execution_id)
-            elif port := _find_awaited_port(row, executor, now):
-                record_not_up_reason(row, f"waits until it opens {port}")
-                opening = True
+            executor = get_executors(node.identity.did).get(instance.executor)
+            if (
+                executor is None
+                or executor.inspect(instance.execution_id).state is not ExecutionState.RUNNING
+            ):
+                job.ended.append(instance.execution_id)
+            elif port := _find_awaited_port(instance, executor, now):
+                record_not_up_reason(instance, f"waits until it opens {port}")
+                awaits_port = True
             else:
-                ready.append(row)
+                ready.append(instance)
         except ExecutorError:
-            stuck = True
-    # A container is without a network for a moment when it gets its names. Nobody sends it requests before it is up.
+            executor_failed = True
+    # Assigning names briefly disconnects a container. Do it before the instance is marked as up and receives
+    # requests.
     try:
         if ready:
-            sync_names(deployment.pk, ready=[row.pk for row in ready])
+            sync_names(deployment.pk, ready=[instance.pk for instance in ready])
     except ExecutorError as error:
-        for row in (row for row in ready if not row.current):
-            record_not_up_reason(row, f"waits for its names: {error.detail}")
-        ready, stuck = [row for row in ready if row.current], True
-    if ready and mark_allocations_up(deployment.pk, node.pk, now, [row.execution_id for row in ready]):
-        # A deployment that runs without trouble has no further step.
-        well = Deployment.objects.filter(pk=deployment.pk, status=states.RUNNING, reason="", update=None)
-        job.has_news = not well.exists()
-    job.pause_s = NUMBERS.sweep_idle_s if stuck and not opening else NUMBERS.allocation_port_look_s
-
-
-def _find_awaited_port(row: Allocation, executor: Networking, now: datetime) -> str:
-    """Return the port that an instance of an update has yet to open, or "". A health check says more than ports."""
-    if (
-        row.open_before is None
-        or row.health
-        or (now_open := executor.find_listening_ports(row.execution_id)) is None
+        for instance in ready:
+            if not instance.current:
+                record_not_up_reason(instance, f"waits for its names: {error.detail}")
+        ready = [instance for instance in ready if instance.current]
+        executor_failed = True
+    if ready and mark_allocations_up(
+        deployment.pk, node.pk, now, [instance.execution_id for instance in ready]
     ):
+        # The engine has nothing to do for a running deployment without a problem or an update.
+        stable = Deployment.objects.filter(pk=deployment.pk, status=states.RUNNING, reason="", update=None)
+        job.needs_advance = not stable.exists()
+    if executor_failed and not awaits_port:
+        job.pause_s = NUMBERS.sweep_idle_s
+    else:
+        job.pause_s = NUMBERS.allocation_port_look_s
+
+
+def _find_awaited_port(instance: Allocation, executor: Networking, now: datetime) -> str:
+    """Return the port that an updated instance has yet to open, or "". A health check replaces this test."""
+    if instance.open_before is None or instance.health:
         return ""
-    before = Allocation.objects.filter(pk=row.replaces_id or "").exclude(up_at=None).only("ports").first()
+    open_ports = executor.find_listening_ports(instance.execution_id)
+    if open_ports is None:
+        return ""
+    predecessor = (
+        Allocation.objects.filter(pk=instance.replaces_id or "").exclude(up_at=None).only("ports").first()
+    )
     port = readiness.describe_awaited_port(
-        now_open,
-        public=readiness.list_private_ports(row.bindings),
-        exposed=[f"{number}/tcp" for number in row.exposed.split()],
-        open_before=row.open_before,
-        public_before=readiness.list_private_ports(before.bindings if before else ()),
+        open_ports,
+        public=readiness.list_private_ports(instance.bindings),
+        exposed=[f"{number}/tcp" for number in instance.exposed.split()],
+        open_before=instance.open_before,
+        public_before=readiness.list_private_ports(predecessor.bindings if predecessor else ()),
     )
-    long_ago = row.started_at is None or now - row.started_at > timedelta(
-        seconds=NUMBERS.allocation_any_port_s
-    )
-    return "" if port == readiness.ANY_PORT and long_ago else port
+    timeout = timedelta(seconds=NUMBERS.allocation_any_port_s)
+    has_timed_out = instance.started_at is None or now - instance.started_at > timeout
+    if port == readiness.ANY_PORT and has_timed_out:
+        return ""
+    return port

@@ -1,4 +1,4 @@
-"""The step of a node: it compares what the site wants with what the node knows, and says what to begin. It is pure.
+"""Compares a node's desired and actual state, and decides which actions to start or cancel. No side effects.
 
 An instance has at most one action at a time, so no two threads ever race for it.
 """
@@ -34,7 +34,8 @@ ACTION_BY_DESIRED_STATE: Final = {
     DesiredAction.STOP: ActionKind.STOP,
     DesiredAction.DRAIN: ActionKind.DRAIN,
 }
-# Verbs that share threads. Neither a hanging pull nor a `drain_period` of an hour therefore delays a stop.
+# A lane is a thread limit that some kinds of action share. Separate lanes keep a hanging image pull or a long
+# `drain_period` from delaying a stop.
 LANES: Final = {
     ActionKind.PREPARE: ActionKind.START,
     ActionKind.START: ActionKind.START,
@@ -47,90 +48,106 @@ LANES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class NodeAction:
-    """Something that the node does in one of its threads. Every action may be repeated."""
+    """An idempotent operation that the node runs in a thread."""
 
-    verb: ActionKind
+    kind: ActionKind
     assignment: Assignment
 
     @property
     def subject(self) -> str:
-        """The instance or the deployment on which it works."""
-        return self.assignment.deployment_id if self.verb is ActionKind.SETTLE else self.assignment.key
+        """The id of the instance or deployment that the action applies to."""
+        return self.assignment.deployment_id if self.kind is ActionKind.SETTLE else self.assignment.key
+
+    @property
+    def lane(self) -> ActionKind:
+        """The lane whose thread limit applies to this action."""
+        return LANES[self.kind]
 
     @property
     def holder(self) -> Holder:
-        """Whose part of its lane it takes. The jobs of a site must end soon after their lease, so they share one."""
-        return self.assignment.holder[: None if LANES[self.verb] is ActionKind.START else 1]
+        """Whose fair share of the lane this action counts against: `(owner,)` or `(owner, person)`."""
+        if self.lane is ActionKind.START:
+            return self.assignment.holder
+        # Another site's jobs must all stop soon after their lease ends, so its share is not divided by person.
+        return self.assignment.holder[:1]  # the owner alone
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeState:
-    """The knowledge of a node. It goes with its worker, and the next one learns the ends from its executors."""
+    """A node's in-memory state. After a restart, the worker rebuilds `ended` from its executors."""
 
-    limits: Mapping[ActionKind, int]  # of each lane
+    limits: Mapping[ActionKind, int]  # maximum concurrent actions per lane
     ended: Set[str] = frozenset()  # executions that have ended, or are gone
-    under_way: Collection[NodeAction] = ()
-    paused: Mapping[tuple[ActionKind, str], datetime] = field(
-        default_factory=dict
-    )  # until then, by verb and subject
+    in_progress: Collection[NodeAction] = ()
+    # (kind, subject) -> the earliest time at which that action may be retried
+    paused: Mapping[tuple[ActionKind, str], datetime] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStep:
-    """The actions to begin, those under way that are no longer wanted, and when time alone makes the next one due."""
+    """The actions to start, the running actions to cancel, and the time at which the next action is due."""
 
-    begin: Sequence[NodeAction] = ()
-    cancel: Sequence[NodeAction] = ()
+    to_start: Sequence[NodeAction] = ()
+    to_cancel: Sequence[NodeAction] = ()
     next_at: datetime | None = None
 
 
 def reconcile_node(assignments: Sequence[Assignment], node: NodeState, now: datetime) -> NodeStep:
-    """Return the next step of a node. Earlier assignments go first, as far as their holders have room."""
-    busy = {action.subject for action in node.under_way}
-    lanes = defaultdict[ActionKind, Holdings](Holdings)
-    for action in node.under_way:
-        lanes[LANES[action.verb]].add(action.holder)
-    ending = _compute_lowest_ended_levels(assignments, node)
-    begin, later = [], []
+    """Return a node's next step. Earlier assignments go first, within each holder's share of the lane."""
+    busy_subjects = {action.subject for action in node.in_progress}
+    lane_usage = defaultdict[ActionKind, Holdings](Holdings)
+    for action in node.in_progress:
+        lane_usage[action.lane].add(action.holder)
+    ended_levels = _compute_lowest_ended_levels(assignments, node)
+    to_start = []
+    future_due_times = []
     for assignment in assignments:
-        has_ended = assignment.running and assignment.execution_id in node.ended
-        action = NodeAction(
-            ActionKind.COLLECT if has_ended else ACTION_BY_DESIRED_STATE[assignment.wish], assignment
-        )
-        due_at = now if has_ended else assignment.due_at
-        if due_at is None or action.subject in busy or assignment.key in busy:
+        action = NodeAction(ACTION_BY_DESIRED_STATE[assignment.wish], assignment)
+        due_at = assignment.due_at
+        if assignment.running and assignment.execution_id in node.ended:
+            action = NodeAction(ActionKind.COLLECT, assignment)
+            due_at = now
+        if due_at is None or action.subject in busy_subjects or assignment.key in busy_subjects:
             continue
-        # One of its dependencies has ended, too. Once that is stored, the site says whose turn it is.
-        lowest = ending.get(assignment.deployment_id, assignment.level)
-        if action.verb is ActionKind.START and assignment.restarting and lowest < assignment.level:
+        has_ended_dependency = ended_levels.get(assignment.deployment_id, assignment.level) < assignment.level
+        if action.kind is ActionKind.START and assignment.restarting and has_ended_dependency:
+            # Wait until that exit is stored, so that the site can restart both in dependency order.
             continue
-        due_at = max(due_at, node.paused.get((action.verb, action.subject), due_at))
+        if paused_until := node.paused.get((action.kind, action.subject)):
+            due_at = max(due_at, paused_until)
         if due_at > now:
-            later.append(due_at)
-        elif (lane := lanes[LANES[action.verb]]).has_capacity(action.holder, node.limits[LANES[action.verb]]):
-            lane.add(action.holder)
-            busy.add(action.subject)
-            begin.append(action)
-    wanted = {
+            future_due_times.append(due_at)
+        elif lane_usage[action.lane].has_capacity(action.holder, node.limits[action.lane]):
+            lane_usage[action.lane].add(action.holder)
+            busy_subjects.add(action.subject)
+            to_start.append(action)
+    return NodeStep(
+        to_start=to_start,
+        to_cancel=_list_obsolete_starts(assignments, node),
+        next_at=min(future_due_times, default=None),
+    )
+
+
+def _list_obsolete_starts(assignments: Sequence[Assignment], node: NodeState) -> list[NodeAction]:
+    """Return the running starts and preparations that are no longer assigned."""
+    desired_keys = {
         assignment.key
         for assignment in assignments
         if assignment.wish in (DesiredAction.PREPARE, DesiredAction.START)
     }
-    starts = (action for action in node.under_way if LANES[action.verb] is ActionKind.START)
-    return NodeStep(
-        begin, [action for action in starts if action.subject not in wanted], min(later, default=None)
-    )
+    starts = [action for action in node.in_progress if action.lane is ActionKind.START]
+    return [action for action in starts if action.subject not in desired_keys]
 
 
 def _compute_lowest_ended_levels(assignments: Sequence[Assignment], node: NodeState) -> dict[str, int]:
-    """Return for each deployment the lowest level with an execution whose end is known here, and not stored yet."""
-    collected = {
-        action.assignment.execution_id for action in node.under_way if action.verb is ActionKind.COLLECT
+    """Return, per deployment, the lowest dependency level that has an exit which is not stored yet."""
+    being_collected = {
+        action.assignment.execution_id for action in node.in_progress if action.kind is ActionKind.COLLECT
     }
     levels: dict[str, int] = {}
     for assignment in assignments:
         if assignment.running and (
-            assignment.execution_id in node.ended or assignment.execution_id in collected
+            assignment.execution_id in node.ended or assignment.execution_id in being_collected
         ):
             lowest_so_far = levels.get(assignment.deployment_id, assignment.level)
             levels[assignment.deployment_id] = min(lowest_so_far, assignment.level)

@@ -2,7 +2,7 @@
 
 * An allocation whose row says running is finished when its execution has ended.
 * An execution with this node's label is removed when its row has ended or does not exist, unless it is kept.
-* The names and load balancers of deployments lead where their rows say.
+* The names and load balancers of deployments are updated to match their rows.
 * Starts, stops and steps of deployments whose wake-up was lost are done now.
 """
 
@@ -61,7 +61,7 @@ logger = logging.getLogger(__name__)
 
 @contextmanager
 def log_and_suppress(action: str, subject: str) -> Iterator[None]:
-    """Log an error about one subject and suppress it, so that the other subjects still get their turn."""
+    """Log and suppress an error about one subject, so that the remaining subjects are still processed."""
     try:
         yield
     except Exception:  # the next sweep tries again
@@ -69,15 +69,14 @@ def log_and_suppress(action: str, subject: str) -> Iterator[None]:
 
 
 def resume_pending_work(node: Node, runner: NodeRunner) -> None:
-    """Advance every deployment that can proceed, and let the runner try again what waits.
+    """Advance every deployment that can proceed, and retry the runner's postponed actions.
 
     The engine comes first, which prevents the start of an instance that has passed its deadline or must stop.
     """
     with log_and_suppress("freeing the claims of ended workers on", node.name):
         if detect_ended_workers():
             release_abandoned_part_claims()
-    # The site's deployments belong to its first node, whichever host leads.
-    orchestrator = None if is_on_worker_node() else host_node() if get_own_leader_term() else node
+    orchestrator = _find_orchestrator(node)
     if orchestrator:
         with log_and_suppress("stopping overdue deployments on", node.name):
             stop_overdue_deployments(orchestrator, timezone.now())
@@ -98,6 +97,16 @@ def resume_pending_work(node: Node, runner: NodeRunner) -> None:
         runner.wake()
 
 
+def _find_orchestrator(node: Node) -> Node | None:
+    """Return the node whose deployments this process advances, or None on a worker node."""
+    if is_on_worker_node():
+        return None
+    if get_own_leader_term():
+        # The site's deployments belong to its first node, whichever host is the leader.
+        return host_node()
+    return node
+
+
 def _advance_site_deployments(orchestrator: Node, runner: NodeRunner) -> None:
     """Advance the site's deployments and its queue."""
     waiting = list_advanceable_deployments(orchestrator, timezone.now())
@@ -116,7 +125,7 @@ def _kill_overdue(node: Node) -> None:
 
 
 def _kill_force_stopped(node: Node) -> None:
-    """Kill the attempts whose time for a stop was taken away while that stop was under way."""
+    """Kill the attempts whose grace period was revoked while they were stopping."""
     rows = list_instances_to_kill().filter(node=node).values_list("executor", "execution_id")
     _kill_attempts(
         node,
@@ -126,7 +135,7 @@ def _kill_force_stopped(node: Node) -> None:
 
 
 def evict_idle_gpu_attempts(node: Node) -> None:
-    """Write notices about idle GPUs, and kill the attempts that the node's owner no longer wants because of them."""
+    """Send notices about idle GPUs, and kill the attempts that the owner's idle policy evicts."""
     _kill_attempts(
         node, check_idle_gpus(node, timezone.now(), remote=not is_on_worker_node()), Cause.IDLE_GPUS
     )
@@ -138,7 +147,7 @@ def kill_attempts_on_lost_gpus(node: Node, lost: Iterable[Gpu]) -> None:
 
 
 def _kill_attempts(node: Node, attempts: Iterable[tuple[str, str, str]], cause: Cause) -> None:
-    """Kill attempts: executor, execution id and reason. The runner collects them like any other."""
+    """Kill each (executor name, execution id, reason). The runner then collects the exit as usual."""
     node_executors = get_executors(node.identity.did)
     for name, execution_id, reason in attempts:
         if name in node_executors:
@@ -155,7 +164,8 @@ def reconcile_executions(node: Node, runner: NodeRunner) -> None:
         expire_held_executions(node, timezone.now())
     for name, executor in get_executors(node.identity.did).items():
         try:
-            listed_at, executions = timezone.now(), executor.list_executions(node.identity.did)
+            listed_at = timezone.now()
+            executions = executor.list_executions(node.identity.did)
             _record_exits(node, runner, name, executions)
             _remove_orphans(executor, node, executions, listed_at)
             _remove_leftover_networks(executor, node)
@@ -169,7 +179,7 @@ def reconcile_executions(node: Node, runner: NodeRunner) -> None:
 
 
 def keep_spare_networks(node: Node, *, wanted: bool) -> None:
-    """Let the executors have ready what the next deployment needs, or remove it if it is not `wanted`."""
+    """Have each executor create a spare network for the next deployment, or remove it if not `wanted`."""
     for name, executor in get_executors(node.identity.did).items():
         try:
             executor.keep_spare_network(wanted=wanted)
@@ -178,10 +188,11 @@ def keep_spare_networks(node: Node, *, wanted: bool) -> None:
 
 
 def remove_orphaned_executions(node: Node) -> None:
-    """Remove the executions that no row wants: their deployment is deleted, or another node has taken their work."""
+    """Remove executions without an active allocation, for example after a deletion or a move to another node."""
     for name, executor in get_executors(node.identity.did).items():
         try:
-            listed_at, executions = timezone.now(), executor.list_executions(node.identity.did)
+            listed_at = timezone.now()
+            executions = executor.list_executions(node.identity.did)
             _remove_orphans(executor, node, executions, listed_at)
         except ExecutorError as error:
             logger.warning("listing the executions of %s: %s", name, error.detail)
@@ -198,17 +209,18 @@ def _record_exits(node: Node, runner: NodeRunner, name: str, executions: Iterabl
 def _remove_orphans(
     executor: Executor, node: Node, executions: Iterable[Execution], listed_at: datetime
 ) -> None:
-    """Remove the executions that no row wants, and count those that are kept."""
+    """Remove executions without an active allocation, and record the sizes of those that are kept."""
+    # The executions were listed before this query, so one that starts in between is not mistaken for an orphan.
     unfinished = Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
-    wanted = set(unfinished.values_list("execution_id", flat=True))
-    ended = [execution for execution in executions if execution.execution_id not in wanted]
-    kept = set(list_kept_containers().filter(node=node).values_list("pk", flat=True)) if ended else set()
-    for execution in ended:
+    active_ids = set(unfinished.values_list("execution_id", flat=True))
+    orphans = [execution for execution in executions if execution.execution_id not in active_ids]
+    kept = set(list_kept_containers().filter(node=node).values_list("pk", flat=True)) if orphans else set()
+    for execution in orphans:
         with log_and_suppress("removing", execution.execution_id):
             _discard_execution(executor, execution, kept=execution.allocation_id in kept)
     kept_executions = {
         execution.allocation_id: execution.execution_id
-        for execution in ended
+        for execution in orphans
         if execution.allocation_id in kept
     }
     with log_and_suppress("counting the kept containers of", node.name):
@@ -216,18 +228,19 @@ def _remove_orphans(
 
 
 def _discard_execution(executor: Runtime, execution: Execution, *, kept: bool) -> None:
-    """End an execution that no row wants, store its log, and remove it unless it is kept.
+    """Kill an orphaned execution, store its log, and remove it unless it is kept.
 
-    The site may have written it off while this node was away. Then nobody has stored its log yet.
+    The log is still missing if the site abandoned the attempt while this node was offline.
     """
-    runs = execution.state is ExecutionState.RUNNING
-    if runs:
+    was_running = execution.state is ExecutionState.RUNNING
+    if was_running:
         executor.kill(execution.execution_id, Cause.STOPPED, "its attempt was given up")
-    row = Allocation.objects.filter(pk=execution.allocation_id, execution_id=execution.execution_id)
-    row = row.filter(deployment__delete_wanted=False)
-    if allocation := select_allocation_relations(
-        row if runs or not kept else row.filter(reason=Cause.UNCONFIRMED)
-    ).first():
+    rows = Allocation.objects.filter(pk=execution.allocation_id, execution_id=execution.execution_id)
+    rows = rows.filter(deployment__delete_wanted=False)
+    if kept and not was_running:
+        # Every reconciliation sees a kept container again. Its log is stored unless its exit was never confirmed.
+        rows = rows.filter(reason=Cause.UNCONFIRMED)
+    if allocation := select_allocation_relations(rows).first():
         store_attempt_log(allocation)
     if not kept:
         logger.info("removing %s: no row wants it", execution.execution_id)
@@ -243,19 +256,24 @@ def _remove_leftover_networks(executor: Networking, node: Node) -> None:
             except ExecutorError as error:
                 if error.cause is Cause.ENGINE_UNREACHABLE:
                     raise
-                # Go on with the others: an engine has room for only about thirty networks.
+                # Continue with the others: an engine supports only about thirty networks.
                 logger.warning("removing the network of deployment %s: %s", deployment_id, error.detail)
 
 
 def clean_up_deployments(node_did: str, deployment_ids: Collection[str]) -> None:
-    """Remove what the allocations of ended deployments shared on this node. The comparison mends what fails."""
+    """Remove the shared resources of ended deployments from this node. Reconciliation retries after a failure."""
     instances = Allocation.objects.filter(deployment__in=deployment_ids).order_by()
     used = set(instances.values_list("deployment", "executor"))
     restarted = Deployment.objects.filter(pk__in=deployment_ids, status__in=states.UNFINISHED).order_by()
     kept = map_kept_containers(deployment_ids)
-    for key in set(deployment_ids).difference(restarted.values_list("pk", flat=True)):
+    for deployment_id in set(deployment_ids).difference(restarted.values_list("pk", flat=True)):
         node_executors = get_executors(node_did)
-        # A deployment that is deleted already has no rows that tell.
-        for name in [name for name in node_executors if (key, name) in used] or node_executors:
-            with bind_log_ids(deployment=key), trace_deployment("clean_up", key), suppress(ExecutorError):
-                node_executors[name].remove_deployment(key, kept[key])
+        used_executors = [name for name in node_executors if (deployment_id, name) in used]
+        # A deleted deployment has no allocation rows left, so try every executor.
+        for name in used_executors or node_executors:
+            with (
+                bind_log_ids(deployment=deployment_id),
+                trace_deployment("clean_up", deployment_id),
+                suppress(ExecutorError),
+            ):
+                node_executors[name].remove_deployment(deployment_id, kept[deployment_id])

@@ -51,7 +51,7 @@ def get_allocation_executor(allocation: Allocation) -> Executor:
 
 
 def build_execution_request(job: InstanceWork, *, make_folders: bool = True) -> ExecutionRequest:
-    """Return the work order of a job's instance, with the calls by which its start asks and reports."""
+    """Return the instance's work order, with the callbacks that the executor uses during the start."""
     allocation = job.allocation
     order = build_work_order(allocation, make_folders=make_folders)
     return replace(
@@ -81,10 +81,11 @@ def build_work_order(allocation: Allocation, *, make_folders: bool = True) -> Wo
         allowances=allowances,
         make=make_folders,
     )
-    egress, home = _resolve_egress(allocation, joined), settings.DMS_HOME.root
+    egress = _resolve_egress(allocation, joined)
+    home = settings.DMS_HOME.root
     workload = replace(
         apply_machine_user(spec.workload, allocation, mounted, home),
-        # Their containers have the same folders.
+        # Hook containers mount the same folders, so they need the same user.
         pre_start=tuple(
             apply_machine_user(hook, allocation, mounted, home) for hook in spec.workload.pre_start
         ),
@@ -127,7 +128,7 @@ def build_work_order(allocation: Allocation, *, make_folders: bool = True) -> Wo
 
 
 def _resolve_start_rights(instance: Allocation) -> ContainerRights:
-    """Return the set for the next attempt of an instance, and record it if the allowance has been withdrawn."""
+    """Return the container rights for the next attempt. Restrict them if the allowance has been withdrawn."""
     rights = ContainerRights(instance.rights)
     if (
         rights == ContainerRights.ALLOWED
@@ -142,14 +143,16 @@ def _resolve_start_rights(instance: Allocation) -> ContainerRights:
 
 
 def _find_joined_deployment(allocation: Allocation, spec: AllocationSpec) -> Deployment | None:
-    """Return the deployment whose network the allocation joins. It must be one of the same person."""
-    other = spec.workload.deployment_network
-    if not other:
+    """Return the deployment whose network the allocation joins. It must belong to the same person."""
+    joined_id = spec.workload.deployment_network
+    if not joined_id:
         return None
-    own = Deployment.objects.filter(owner=allocation.owner_id, person=allocation.deployment.person)
-    if (deployment := own.filter(pk=other).first()) is None:
+    own_deployments = Deployment.objects.filter(
+        owner=allocation.owner_id, person=allocation.deployment.person
+    )
+    if (deployment := own_deployments.filter(pk=joined_id).first()) is None:
         raise ExecutorError(
-            Cause.CONFINEMENT, f"its owner has no deployment {other[:8]} here, whose network it joins"
+            Cause.CONFINEMENT, f"its owner has no deployment {joined_id[:8]} here, whose network it joins"
         )
     return deployment
 
@@ -160,7 +163,8 @@ def _resolve_egress(allocation: Allocation, joined: Deployment | None) -> Egress
         return Egress()
     egress = compute_deployment_egress(joined or allocation.deployment, allocation.node)
     requested = load_version_ensemble(allocation.version_id).egress
-    if requested and (not egress.guarded or (requested == NO_EGRESS and egress.reach is not Reach.NOTHING)):
+    violates_no_egress = requested == NO_EGRESS and egress.reach is not Reach.NOTHING
+    if requested and (not egress.guarded or violates_no_egress):
         reason = (
             "the network that it joins has a way out" if settings.FIREWALL else "the firewall is off here"
         )
@@ -170,15 +174,16 @@ def _resolve_egress(allocation: Allocation, joined: Deployment | None) -> Egress
 
 def _require_allowances(allocation: Allocation, spec: AllocationSpec, allowances: frozenset[str]) -> None:
     """Check the allowances again at each start: one may have been withdrawn since the placement."""
-    workload, volumes = spec.workload.document(), [volume.document() for volume in spec.volumes]
-    own = str(get_owner_folder(settings.DMS_HOME.root, allocation.owner.did))
+    workload = spec.workload.document()
+    volumes = [volume.document() for volume in spec.volumes]
+    owner_folder = str(get_owner_folder(settings.DMS_HOME.root, allocation.owner.did))
     list_violations = partial(
         list_execution_violations,
         workload,
         volumes,
         allowances,
         path=f"allocations.{allocation.name}",
-        owner_folder=own,
+        owner_folder=owner_folder,
     )
     if list_violations():
         reasons = list_violations(way=build_allowance_hint(allocation.node, allocation.owner))

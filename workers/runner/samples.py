@@ -1,7 +1,6 @@
-"""Samples every few seconds what this node's allocations use.
+"""Samples the resource usage of this node's allocations every few seconds.
 
-The figures of one executor are stored before the next executor is asked, so an executor that hangs does not cost the
-others their samples.
+Each executor's samples are stored before the next one is queried, so they are not lost if a later executor hangs.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from workers.probes.gpu_use import GpuSnapshot, take_gpu_snapshot
 from workers.runner.owner_watch import OwnerWatch
 
 logger = logging.getLogger(__name__)
-OVER_STEP_BYTES = 16 << 20
+MIN_EXCESS_CHANGE_BYTES = 16 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,12 +65,12 @@ class Sampler:
         interruptible = Node.objects.filter(
             pk=self._node.pk, **{f"preferences__{INTERRUPTIBLE}": True}
         ).exists()
-        gpus = (
-            take_gpu_snapshot() if interruptible or any(allocation.gpus for allocation in running) else None
-        )
-        kept = 0
+        gpus = None
+        if interruptible or any(allocation.gpus for allocation in running):
+            gpus = take_gpu_snapshot()
+        stored_count = 0
         pids: dict[str, tuple[int, ...]] = {}
-        used: dict[str, int] = {}
+        used_ram: dict[str, int] = {}
         for name, executor in self._executors.items():
             by_execution = {
                 allocation.execution_id: allocation for allocation in running if allocation.executor == name
@@ -83,47 +82,50 @@ class Sampler:
             except ExecutorError as error:
                 logger.warning("measuring the executions of %s: %s", name, error.detail)
                 continue
-            used |= {
+            used_ram |= {
                 key: max(0, stats.ram_used_bytes - stats.ram_cache_bytes) for key, stats in readings.items()
             }
             pids |= {key: stats.processes for key, stats in readings.items()}
-            kept += store_allocation_samples(self._build_samples(by_execution, readings, gpus))
-        self._evict_for_memory_pressure({allocation.execution_id: allocation for allocation in running}, used)
+            stored_count += store_allocation_samples(self._build_samples(by_execution, readings, gpus))
+        self._evict_for_memory_pressure(
+            {allocation.execution_id: allocation for allocation in running}, used_ram
+        )
         used_by_owner = _find_cards_used_by_owner(gpus, running, pids) if gpus and interruptible else []
         self._owner_watch.review(used_by_owner, timezone.now())
-        return kept
+        return stored_count
 
     def _evict_for_memory_pressure(
         self, running: Mapping[str, RunningAllocation], used: Mapping[str, int]
     ) -> None:
-        """End workloads if all together use more memory than the node offers, those furthest over first."""
+        """Kill workloads if their total memory exceeds the offer, those furthest over their reservation first."""
         reserved = {key: running[key].reserved_ram_bytes for key in used}
-        beyond = compute_overuse(used, reserved)
-        self._record_memory_excess(sum(beyond.values()))
-        if not beyond:
-            return  # what is reserved always fits, so this needs no look at the offer
+        overuse = compute_overuse(used, reserved)
+        self._record_memory_excess(sum(overuse.values()))
+        if not overuse:
+            return  # reservations always fit, so skip the query
         offered = find_onboarded_resources(self._node)
         if offered is None:
             return
         for key in choose_overusers_to_stop(used, reserved, offered.ram_bytes):
-            together = f"used more than the {format_byte_size(offered.ram_bytes)} of memory"
-            detail = describe_overuse_stop(together, used[key], reserved[key])
+            summary = f"used more than the {format_byte_size(offered.ram_bytes)} of memory"
+            detail = describe_overuse_stop(summary, used[key], reserved[key])
             try:
                 self._executors[running[key].executor].kill(key, Cause.OOM_KILLED, detail)
             except ExecutorError as error:
                 logger.warning("ending %s: %s", key, error.detail)
 
     def _record_memory_excess(self, over_bytes: int) -> None:
-        """Tell the ledger how much memory is used beyond reservations. Small changes do not matter to it."""
-        before = self._over_bytes
-        if before is None or abs(over_bytes - before) >= OVER_STEP_BYTES or (before and not over_bytes):
+        """Record in the ledger how much memory is used beyond reservations. Skip small changes."""
+        previous = self._over_bytes
+        dropped_to_zero = bool(previous) and not over_bytes
+        if previous is None or dropped_to_zero or abs(over_bytes - previous) >= MIN_EXCESS_CHANGE_BYTES:
             record_excess_memory(self._node, over_bytes)
             self._over_bytes = over_bytes
 
     def _list_running(self) -> list[RunningAllocation]:
         rows = Allocation.objects.filter(node=self._node, status=Allocation.Status.RUNNING)
         rows = rows.exclude(execution_id="").order_by("pk")
-        names = (
+        columns = (
             "pk",
             "execution_id",
             "executor",
@@ -140,7 +142,7 @@ class Sampler:
                 tuple(Gpu.parse(gpu) for gpu in gpus or ()),
                 int(ram or 0),
             )
-            for pk, execution_id, executor, attempt, gpus, ram in rows.values_list(*names)
+            for pk, execution_id, executor, attempt, gpus, ram in rows.values_list(*columns)
         ]
 
     def _build_samples(
@@ -149,30 +151,30 @@ class Sampler:
         readings: Mapping[str, ExecutionStats],
         gpus: GpuSnapshot | None,
     ) -> Iterable[AllocationSample]:
-        now, in_volumes = timezone.now(), sum_charges_by_allocation(self._node)
+        now = timezone.now()
+        in_volumes = sum_charges_by_allocation(self._node)
         for execution_id, measured in readings.items():
-            allocation, stats = by_execution[execution_id], measured
-            if (grown := in_volumes.get(allocation.allocation_id)) is not None:
-                stats = replace(stats, disk_used_bytes=(stats.disk_used_bytes or 0) + grown)
-            before, at = self._previous_readings.get(execution_id, (None, None))
+            allocation = by_execution[execution_id]
+            stats = measured
+            if (volume_bytes := in_volumes.get(allocation.allocation_id)) is not None:
+                stats = replace(stats, disk_used_bytes=(stats.disk_used_bytes or 0) + volume_bytes)
+            previous, previous_at = self._previous_readings.get(execution_id, (None, None))
             self._previous_readings[execution_id] = stats, now
-            percent = (
-                compute_cpu_percent(stats.cpu_ns, before.cpu_ns, stats.read_ns - before.read_ns)
-                if before
-                else None
-            )
+            percent = None
+            if previous:
+                percent = compute_cpu_percent(stats.cpu_ns, previous.cpu_ns, stats.read_ns - previous.read_ns)
             yield AllocationSample(
                 allocation_id=allocation.allocation_id,
                 at=now,
                 attempt=allocation.attempt,
-                kept=is_first_in_step(now, at),
+                kept=is_first_in_step(now, previous_at),
                 cpu_percent=percent,
                 gpus=_compute_gpu_portions(allocation, stats, gpus),
-                **{name: getattr(stats, name) for name in COPIED},
+                **{name: getattr(stats, name) for name in COPIED_STATS_FIELDS},
             )
 
 
-COPIED = (
+COPIED_STATS_FIELDS = (
     "cpu_ns",
     "ram_used_bytes",
     "ram_limit_bytes",
@@ -188,8 +190,13 @@ COPIED = (
 def _find_cards_used_by_owner(
     gpus: GpuSnapshot, running: Iterable[RunningAllocation], pids: Mapping[str, Iterable[int]]
 ) -> list[Gpu]:
-    # A workload whose processes are unknown would pass for the owner, and evict itself.
-    unknown = {gpu.identity for work in running if not pids.get(work.execution_id) for gpu in work.gpus}
+    # Skip the GPUs of workloads with unknown PIDs: their load would be attributed to the owner and get them evicted.
+    unknown = {
+        gpu.identity
+        for allocation in running
+        if not pids.get(allocation.execution_id)
+        for gpu in allocation.gpus
+    }
     used = gpus.find_cards_used_by_others({pid for execution_pids in pids.values() for pid in execution_pids})
     return [gpu for gpu in used if gpu.identity not in unknown]
 

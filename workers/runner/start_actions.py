@@ -55,11 +55,12 @@ Result = TypeVar("Result")
 
 
 def prepare_instance(job: InstanceWork) -> ActionSteps:
-    """Get everything for the next attempt of an instance. A failure is the end of that attempt."""
+    """Fetch what an instance's next attempt needs. A failure ends that attempt."""
     job.allocation = preview_next_attempt(job.allocation)
-    if not _postpone_if_volume_missing(job) and (
-        report := (yield from _run_handling_errors(job, preparation.prepare_attempt))
-    ):
+    if _postpone_if_volume_missing(job):
+        return
+    report = yield from _run_handling_errors(job, preparation.prepare_attempt)
+    if report:
         yield report
 
 
@@ -70,23 +71,18 @@ def start_instance(job: InstanceWork) -> ActionSteps:
         job.ended += ended
         return
     with_volumes = may_use_volumes(allocation)
-    # A database must not open files that the one before still writes while it shuts down.
-    other = (
-        (describe_stopping_writer(allocation) or describe_volume_copy_wait(allocation))
-        if with_volumes
-        else ""
-    )
-    if other := other or describe_link_wait(allocation, timezone.now()):
-        job.wait(f"waits until {other}")
+    if condition := _describe_start_wait(allocation, with_volumes=with_volumes):
+        job.retry_later(f"waits until {condition}")
         return
     if allocation.deployment.has_subnet:
         membership_sync.apply_pending_network_plan(allocation.deployment_id)
-    if (with_volumes and _postpone_if_volume_missing(job)) or not (
-        execution := (yield from _run_handling_errors(job, _launch))
-    ):
+    if with_volumes and _postpone_if_volume_missing(job):
+        return
+    execution = yield from _run_handling_errors(job, _launch)
+    if not execution:
         return
     if allocation.deployment.has_subnet:
-        # Its names must reach the orchestrator no later than the news of its start, which lets its clients start.
+        # Report the DNS names first: the start report lets dependent instances start, and they need the names.
         membership_sync.report_network_changes(allocation.deployment_id)
     receipt = yield StartedReport(
         **build_attempt_fields(allocation),
@@ -96,44 +92,65 @@ def start_instance(job: InstanceWork) -> ActionSteps:
         notes=execution.notes,
         exposed=execution.exposed,
     )
+    yield from _complete_start(job, execution, receipt, with_volumes=with_volumes)
+
+
+def _describe_start_wait(allocation: Allocation, *, with_volumes: bool) -> str:
+    """Return the condition that the start has to wait for, or an empty string."""
+    if with_volumes:
+        # A database must not open files that its predecessor is still writing while it shuts down.
+        condition = describe_stopping_writer(allocation) or describe_volume_copy_wait(allocation)
+        if condition:
+            return condition
+    return describe_link_wait(allocation, timezone.now())
+
+
+def _complete_start(
+    job: InstanceWork, execution: Execution, receipt: ReportReceipt, *, with_volumes: bool
+) -> ActionSteps:
+    """Put a started execution into service, or remove it if the site did not accept its start report."""
+    allocation = job.allocation
     if receipt.refusal:
         with suppress(ExecutorError):  # the removal kills it anyway
             get_allocation_executor(allocation).kill(allocation.execution_id, Cause.KILLED, receipt.refusal)
         yield from finish_attempt(job, ExecutionEnd(Cause.START_FAILED, receipt.refusal))
-    elif not receipt.stored:
+        return
+    if not receipt.stored:
         schedule_orphan_removal(allocation)
-    else:
-        if execution.state is not ExecutionState.RUNNING:
-            job.ended.append(allocation.execution_id)
-        if allocation.attempt == 1 and with_volumes:
-            record_unused_volumes(allocation)
-        names.sync_instance_names(allocation)
-        if allocation.parsed_spec.healthcheck or execution.image_check:
-            HEALTH_WAKEUP.request_reload()  # the health checks would otherwise see the new row only at their next look
+        return
+    if execution.state is not ExecutionState.RUNNING:
+        job.ended.append(allocation.execution_id)
+    if allocation.attempt == 1 and with_volumes:
+        record_unused_volumes(allocation)
+    names.sync_instance_names(allocation)
+    if allocation.parsed_spec.healthcheck or execution.image_check:
+        # Otherwise the first health check would wait for the next periodic reload.
+        HEALTH_WAKEUP.request_reload()
 
 
 def _list_ended_dependencies(allocation: Allocation) -> list[str]:
-    """Return the executions that start before this one, and that have ended with the engine without anybody's note."""
-    node_executors, ended = get_executors(allocation.node.identity.did), []
+    """Return the executions at lower dependency levels whose exit in an engine restart is not recorded yet."""
+    node_executors = get_executors(allocation.node.identity.did)
+    ended = []
     for name, execution_id in list_lower_level_executions(allocation):
-        with suppress(ExecutorError):  # the start waits for an engine that is away
-            if name in node_executors and node_executors[name].inspect(execution_id).state in (
-                ExecutionState.EXITED,
-                ExecutionState.GONE,
-            ):
+        if name not in node_executors:
+            continue
+        with suppress(ExecutorError):  # the start itself handles an unreachable engine
+            state = node_executors[name].inspect(execution_id).state
+            if state in (ExecutionState.EXITED, ExecutionState.GONE):
                 ended.append(execution_id)
     return ended
 
 
 def _postpone_if_volume_missing(job: InstanceWork) -> bool:
-    """Let the job wait if the folder of one of its volumes is gone."""
+    """Postpone the action and return True if the folder of one of its volumes is missing."""
     allocation = job.allocation
-    if gone := describe_missing_volume_wait(allocation):
-        job.wait(f"waits: {gone}")
+    if problem := describe_missing_volume_wait(allocation):
+        job.retry_later(f"waits: {problem}")
         if allocation.progress != job.progress[:120]:
             text = f"{allocation} {job.progress}"
             record_timeline_event(allocation.deployment, EventKind.NOTICE, text, allocation=allocation)
-    return bool(gone)
+    return bool(problem)
 
 
 def _launch(job: InstanceWork) -> Execution:
@@ -146,9 +163,8 @@ def _launch(job: InstanceWork) -> Execution:
     request = attach_secrets(attach_input_files(request, allocation), allocation)
     VOLUME_METER.start_charging(allocation, (mount for mount in request.mounts if not mount.new))
     if allocation.parsed_spec.is_load_balanced:
-        names.sync_names(
-            allocation.deployment_id
-        )  # the start fails if the load balancer does not get its ports
+        # Before the launch, so that the start fails if the load balancer cannot bind its ports.
+        names.sync_names(allocation.deployment_id)
     execution = run_reclaiming_disk(
         allocation.node, partial(get_allocation_executor(allocation).start, request)
     )
@@ -160,29 +176,29 @@ def _launch(job: InstanceWork) -> Execution:
 def _run_handling_errors(
     job: InstanceWork, work: Callable[[InstanceWork], Result]
 ) -> Generator[InstanceReport, ReportReceipt, Result | None]:
-    """Return the result of a start or a preparation. After a fault, let the instance wait or end, and return None."""
+    """Return `work(job)`. After an error, postpone or end the attempt and return None."""
     try:
         return work(job)
     except VolumeBusyError as caught:
-        job.wait(f"waits until {caught}")
+        job.retry_later(f"waits until {caught}")
         return None
     except SecretsUnavailableError as caught:
-        job.wait(f"waits for its secrets: {caught}")
+        job.retry_later(f"waits for its secrets: {caught}")
         return None
     except ExecutorError as caught:
         error = caught
     except DatabaseFault:
-        raise  # that is no fault of the instance, so the sweep tries again
+        raise  # not caused by the instance, so the sweep retries
     except Exception as caught:
-        # Another try would fail in the same way, until the deadline hides the reason.
+        # Fail now. Retries would fail the same way, and the user would only see a missed deadline.
         logger.exception("starting %s", job.allocation.pk)
-        full = find_disk_full_refusal(caught)
-        unknown = "the node could not prepare the allocation; that is no fault of the ensemble, and its log says why"
-        error = ExecutorError(Cause.START_FAILED, full.detail if full else unknown)
+        disk_full = find_disk_full_refusal(caught)
+        fallback = "the node could not prepare the allocation; that is no fault of the ensemble, and its log says why"
+        error = ExecutorError(Cause.START_FAILED, disk_full.detail if disk_full else fallback)
     detail = load_secret_masks(job.allocation).mask_text(error.detail)
     logger.info("allocation %s did not start: %s: %s", job.allocation.pk, error.cause, detail)
-    if error.cause is Cause.ENGINE_UNREACHABLE and error.transient and not job.unwanted:
-        job.wait(f"waiting: {detail}")  # the engine may answer again before the deadline
+    if error.cause is Cause.ENGINE_UNREACHABLE and error.transient and not job.cancel_requested:
+        job.retry_later(f"waiting: {detail}")  # the engine may answer again before the deadline
     else:
         yield from finish_attempt(job, ExecutionEnd(error.cause, detail))
     return None

@@ -48,49 +48,64 @@ GONE: Final = ExecutionEnd(
 def stop_instance(job: InstanceWork) -> ActionSteps:
     """Stop an instance within its grace period."""
     allocation = job.allocation
-    declared_ns = allocation.workload.stop_grace_period
-    default_s = (
-        NUMBERS.allocation_stop_grace_s if declared_ns is None else min(float(declared_ns) / 1e9, GRACE_MAX_S)
-    )
-    requested_s = allocation.grace_s if allocation.grace_attempt == allocation.attempt else None
-    # A guest's hooks and its own stop share the time that the machine's owner allows.
-    allowed_s, started_at = find_eviction_grace_s(allocation, timezone.now()), time.monotonic()
-    default_s, requested_s = min(default_s, allowed_s), requested_s and min(requested_s, allowed_s)
-    grace_s = compute_stop_grace_s(
-        allocation, timezone.now(), default_s if requested_s is None else requested_s
-    )
+    # During an eviction, the hooks and the stop together get only the time that the machine's owner allows.
+    allowed_s = find_eviction_grace_s(allocation, timezone.now())
+    started_at = time.monotonic()
+    grace_s, is_graceful = _resolve_grace_period(allocation, allowed_s)
     try:
-        executor, handed_over = get_allocation_executor(allocation), False
-        if (
-            grace_s >= default_s or 0 < grace_s == requested_s
-        ):  # a kill, or the end of its lease, leaves no time for this
-            handed_over = names.drain_connections(job)
+        executor = get_allocation_executor(allocation)
+        was_drained = False
+        if is_graceful:
+            was_drained = names.drain_connections(job)
             run_pre_stop_hooks(job, executor, grace_s)
-            left_s = max(0.0, allowed_s - round(time.monotonic() - started_at))
-            grace_s = compute_stop_grace_s(allocation, timezone.now(), min(grace_s, left_s))
+            remaining_s = max(0.0, allowed_s - round(time.monotonic() - started_at))
+            grace_s = compute_stop_grace_s(allocation, timezone.now(), min(grace_s, remaining_s))
         execution = executor.stop(allocation.execution_id, grace_s)
-        if handed_over:
-            names.sync_instance_names(allocation)  # at once: nothing answers at its address until then
+        if was_drained:
+            # Sync immediately: requests to the stopped instance's address fail until then.
+            names.sync_instance_names(allocation)
     except ExecutorError as error:
-        # An instance that never ran does not wait for its engine: the comparison removes leftovers once it answers.
+        # An instance that never ran need not wait for the engine. Reconciliation removes any leftovers later.
         never_ran = allocation.status == Allocation.Status.PENDING and error.cause is Cause.ENGINE_UNREACHABLE
         if error.transient and not never_ran:
             logger.warning("stopping %s: %s; the sweep tries again", allocation.pk, error.detail)
-            job.wait(f"waiting: {error.detail}")
+            job.retry_later(f"waiting: {error.detail}")
             return
         execution = Execution(
             allocation.execution_id, allocation.pk, allocation.deployment_id, ExecutionState.GONE
         )
-    # It had done its work before the stop came, and a successor must not repeat that. A hook may have ended it, though.
+    # A task that completed before the stop must not be run again. With a `pre_stop` hook, a clean exit may have been
+    # caused by the hook instead.
     completed = execution.cause is Cause.COMPLETED and not allocation.workload.pre_stop
     cause = Cause.COMPLETED if completed else Cause.STOPPED
     ending = ExecutionEnd(cause, execution.detail, execution.exit_code, execution.ended_at)
     if execution.exit_code == KILLED_EXIT_CODE:
-        grace_s = 0 if list_instances_to_kill().filter(pk=allocation.pk).exists() else grace_s
+        if list_instances_to_kill().filter(pk=allocation.pk).exists():
+            grace_s = 0
         ending = replace(
             ending, cause=Cause.KILLED, detail=f"killed, because it did not end within {grace_s:g} s"
         )
     yield from finish_attempt(job, ending)
+
+
+def _resolve_grace_period(allocation: Allocation, allowed_s: float) -> tuple[float, bool]:
+    """Return the grace period in seconds, and whether there is time to drain connections and run hooks.
+
+    There is no time for them after a kill request, or when the lease is about to end.
+    """
+    declared_ns = allocation.workload.stop_grace_period
+    default_s: float = NUMBERS.allocation_stop_grace_s
+    if declared_ns is not None:
+        default_s = min(float(declared_ns) / 1e9, GRACE_MAX_S)
+    default_s = min(default_s, allowed_s)
+
+    requested_s = default_s
+    if allocation.grace_attempt == allocation.attempt and allocation.grace_s is not None:
+        requested_s = min(allocation.grace_s, allowed_s)
+
+    grace_s = compute_stop_grace_s(allocation, timezone.now(), requested_s)
+    has_requested_time = grace_s > 0 and grace_s == requested_s
+    return grace_s, grace_s >= default_s or has_requested_time
 
 
 def collect_exited_instance(job: InstanceWork) -> ActionSteps:
@@ -99,7 +114,7 @@ def collect_exited_instance(job: InstanceWork) -> ActionSteps:
         execution = get_allocation_executor(job.allocation).inspect(job.allocation.execution_id)
     except ExecutorError as error:
         logger.warning("inspecting %s: %s", job.allocation.execution_id, error.detail)
-        job.wait(job.progress)
+        job.retry_later(job.progress)
         return
     if execution.state is ExecutionState.EXITED:
         cause = execution.cause or Cause.EXIT_CODE
@@ -111,17 +126,20 @@ def collect_exited_instance(job: InstanceWork) -> ActionSteps:
 
 
 def finish_attempt(job: InstanceWork, ending: ExecutionEnd) -> ActionSteps:
-    """Keep the log, the volumes and the results of an attempt, report its end, and then remove its execution."""
+    """Save an attempt's log, volumes and results, report its end, and then remove its execution.
+
+    The execution is removed last, so that a worker that crashes midway can collect it again.
+    """
     raise_if_stopping()
     allocation = job.allocation
     store_attempt_log(allocation)
-    with suppress(ExecutorError):  # without its executor it has left nothing
+    with suppress(ExecutorError):  # nothing can be saved without the executor
         executor = get_allocation_executor(allocation)
         if not (
             rescue_engine_volumes(allocation, executor, job.report_progress)
             and store_attempt_results(allocation, executor, job.report_progress)
         ):
-            job.wait()
+            job.retry_later()
             return
         measure_if_kept(allocation, executor)
     revert_bundle_merges(allocation, job.report_progress)
@@ -143,12 +161,12 @@ def finish_attempt(job: InstanceWork, ending: ExecutionEnd) -> ActionSteps:
 
 
 def _needs_site_copy(allocation: Allocation) -> bool:
-    """Say whether the site's worker has to fetch what an attempt has left, or to put it into the site's storage."""
+    """Return whether the site's worker must fetch the attempt's output or upload it to the site's storage."""
     if is_on_worker_node():
         return bool(allocation.parsed_spec.results) or load_storage_location().kind is not StorageKind.HOME
     return is_storage_in_use()
 
 
 def schedule_orphan_removal(allocation: Allocation) -> None:
-    """Have the execution of an instance removed that the site has written off or deleted meanwhile."""
+    """Queue the removal of an execution whose instance the site has abandoned or deleted."""
     enqueue_now(REMOVE_UNWANTED, queue=format_node_queue(allocation.node_id))

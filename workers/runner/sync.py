@@ -1,7 +1,7 @@
-"""The runner of a node. Each pass stores all new reports, reads the assignments, and begins the actions that are due.
+"""A node's main loop. Each pass stores new reports, loads the assignments, and starts the actions that are due.
 
-The actions run side by side in threads, and a pass never waits for one. Only the worker that holds the node's lock has
-a runner at work, so an instance needs no claim.
+Actions run concurrently in threads, and a pass never waits for one. Only the worker that holds the node's lock runs
+this loop, so instances need no locks of their own.
 """
 
 from __future__ import annotations
@@ -46,73 +46,80 @@ LIMITS: Final = {
     ActionKind.STOP: NUMBERS.ends_at_once,
     ActionKind.DRAIN: NUMBERS.ends_at_once,
 }
-# With more than a few actions under way, a pass waits a moment for the news of half of them: one for all costs less.
-FEW: Final = 6
-GATHER_S: Final = 1.0
-# A pass comes slightly after the time that it waits for, because it reads the clock again.
-LATE_S: Final = 0.02
+# With more running actions than this, a pass waits up to BATCH_WAIT_S for events from about half of them, because
+# storing reports in one batch is cheaper.
+BATCH_THRESHOLD: Final = 6
+BATCH_WAIT_S: Final = 1.0
+# Added to timeouts, so that the awaited action is already due when the pass reads the clock.
+TIMER_SLACK_S: Final = 0.02
 
 
 class NodeRunner:
-    """Makes a node do what its site wants. `spawn` does a piece of work in another thread."""
+    """Brings a node to its desired state. `spawn` runs a callable in another thread."""
 
     def __init__(self, node_id: UUID, spawn: Spawn = run_in_runner_pool) -> None:
-        self.node_id, self._spawn = node_id, spawn
+        self.node_id = node_id
+        self._spawn = spawn
         self.advance = DeploymentAdvancer(spawn, self._list_blocked_deployments).advance
-        # All threads use these, under the lock of the bell.
+        # Shared between threads, and guarded by `_condition`.
         self._condition = threading.Condition()
         self._pending_events = 0
         self._syncing = False
         self._ended: set[str] = set()
         self._paused: list[tuple[NodeAction, datetime]] = []
-        self._requests: dict[str, str] = {}  # by deployment, for the log lines of its actions
-        # Only the thread that makes passes changes these.
+        self._request_ids: dict[str, str] = {}  # deployment id -> request id, for logging
+        # Written only by the thread in `sync`. `_tasks` is replaced, never mutated, so other threads can read it
+        # without the lock.
         self._tasks: tuple[RunningAction, ...] = ()
         self._next_at: datetime | None = None
-        self._alarm_at: datetime | None = None
+        self._wakeup_at: datetime | None = None
 
     @property
     def is_idle(self) -> bool:
-        """Whether no action is under way."""
+        """Whether no action is running."""
         return not self._tasks
 
     def load_assignments(self, ended: Collection[str], now: datetime) -> list[Assignment]:
-        """Return what the site wants of the node."""
+        """Return the desired state of the node's instances."""
         return list_node_assignments(self.node_id, ended, now)
 
     def has_work(self) -> bool:
-        """Say whether a pass may have something to do."""
+        """Return whether a pass may have something to do."""
         if self._tasks or self._ended:
             return True
         return any(assignment.due_at for assignment in self.load_assignments((), timezone.now()))
 
     def record_exits(self, execution_ids: Iterable[str]) -> None:
-        """Note that executions have ended, or are gone."""
+        """Record that executions have ended, or are gone."""
         with self._condition:
             self._ended.update(execution_ids)
 
     def retry(self, deployment_ids: Collection[str] | None = None) -> None:
-        """End the pauses of the actions for these deployments, or of all."""
+        """Make the postponed actions of these deployments due again. None means all deployments."""
         with self._condition:
-            self._requests |= dict.fromkeys(deployment_ids or (), get_request_id())
+            self._request_ids |= dict.fromkeys(deployment_ids or (), get_request_id())
+            if deployment_ids is None:
+                self._paused = []
+                return
             self._paused = [
                 (action, until)
                 for action, until in self._paused
-                if deployment_ids is not None and action.assignment.deployment_id not in deployment_ids
+                if action.assignment.deployment_id not in deployment_ids
             ]
 
     def wake(self) -> None:
-        """Ask for a pass. That costs no message while a task makes passes."""
+        """Request a pass. Enqueue a Celery task only if the loop is not already running."""
         if not self._notify():
             enqueue_now(SYNC_TASK, queue=format_node_queue(self.node_id))
 
     def wake_without_broker(self) -> None:
-        """Have a pass made, although no task may come."""
+        """Run the loop in a thread, for when the broker cannot deliver tasks."""
         self._spawn(self.sync)
 
     def sync(self) -> None:
-        """Make passes until no action is under way. If another thread does that already, it gets the news."""
+        """Run passes until no action is left. If another thread is already doing so, notify it and return."""
         with self._condition:
+            # Test and set `_syncing` under one (reentrant) lock, so that only one thread enters the loop.
             if self._notify():
                 return
             self._syncing = True
@@ -120,54 +127,73 @@ class NodeRunner:
             while self._wait_for_events():
                 self.run_pass()
         except BaseException:
-            self._syncing = False  # the sweep begins again
+            self._syncing = False  # the next sweep restarts the loop
             raise
         self._schedule_wakeup()
 
     def run_pass(self) -> None:
-        """Store the new reports, close the actions that are done, and begin those that are due."""
+        """Store new reports, remove finished actions, and start those that are due."""
+        # List the finished actions first. One that finishes later stays for the next pass, so its final progress
+        # text is stored before it is removed.
         done = [task for task in self._tasks if task.done]
         changed = [task for task in self._tasks if task.report or task.job.progress != task.stored_progress]
-        for task in run_batch_isolating_failures(self._store_reports, changed) if changed else ():
-            task.discard_report()
+        if changed:
+            failed = run_batch_isolating_failures(self._store_reports, changed)
+            for task in failed:
+                task.discard_report()
         self._close_finished(done)
         self._next_at = None
         if not STOPPING.is_set():
             self._start_due_actions()
 
     def _notify(self) -> bool:
-        """Tell the thread that makes passes of news. Return False if there is none."""
+        """Signal an event to the loop, and return whether the loop is running."""
         with self._condition:
             self._pending_events += 1
             self._condition.notify()
             return self._syncing
 
     def _wait_for_events(self) -> bool:
-        """Wait until the next pass is worth it. Return False if nothing is left to wait for."""
+        """Block until the next pass should run. Return False if there are no events and no running actions."""
         with self._condition:
+            # Decide to exit under the lock: a concurrent `wake` is either counted here, or sees that the loop has
+            # stopped and enqueues a task.
             self._syncing = bool(self._pending_events or self._tasks)
             if self._syncing:
-                self._condition.wait_for(lambda: self._pending_events, self._seconds_to_next())
-                self._condition.wait_for(lambda: 2 * self._pending_events >= len(self._tasks) - FEW, GATHER_S)
+                self._condition.wait_for(lambda: self._pending_events, self._compute_wait_s())
+                self._condition.wait_for(self._has_enough_events, BATCH_WAIT_S)
             self._pending_events = 0
             return self._syncing
 
-    def _seconds_to_next(self) -> float | None:
-        return max(0.0, (self._next_at - timezone.now()).total_seconds()) + LATE_S if self._next_at else None
+    def _has_enough_events(self) -> bool:
+        """Return whether enough events are pending for a batch. The caller holds `_condition`."""
+        actions_over_threshold = len(self._tasks) - BATCH_THRESHOLD
+        return self._pending_events >= actions_over_threshold / 2
+
+    def _compute_wait_s(self) -> float | None:
+        """Return the seconds until the next action is due, or None if none is scheduled."""
+        if self._next_at is None:
+            return None
+        remaining_s = (self._next_at - timezone.now()).total_seconds()
+        return max(0.0, remaining_s) + TIMER_SLACK_S
 
     def _schedule_wakeup(self) -> None:
-        """Send a message for the time at which the next action is due, unless the sweep or another one comes first."""
-        after_s, next_at = self._seconds_to_next(), self._next_at
-        if next_at is None or after_s is None or after_s > NUMBERS.sweep_pending_s + LATE_S:
+        """Enqueue a delayed task for the next due action, unless the sweep or an earlier task will cover it."""
+        after_s = self._compute_wait_s()
+        next_at = self._next_at
+        if next_at is None or after_s is None or after_s > NUMBERS.sweep_pending_s + TIMER_SLACK_S:
             return
-        if self._alarm_at is None or not timezone.now() < self._alarm_at <= next_at:
-            self._alarm_at = next_at
+        has_earlier_wakeup = self._wakeup_at is not None and timezone.now() < self._wakeup_at <= next_at
+        if not has_earlier_wakeup:
+            self._wakeup_at = next_at
             enqueue_now(SYNC_TASK, queue=format_node_queue(self.node_id), after_s=after_s)
 
     def _store_reports(self, tasks: Sequence[RunningAction]) -> None:
-        """Store what these actions say, and let those go on that wait for it."""
+        """Store the actions' reports and progress texts, and resume the actions that wait for a receipt."""
         waiting = {task: task.report for task in tasks if task.report}
         progress_texts = {task: task.job.progress for task in tasks if task not in waiting}
+        # Block the deployment before the exit is stored, or the engine could end it while the execution still
+        # exists.
         for task, report in waiting.items():
             task.removing = isinstance(report, EndedReport)
         progress = [
@@ -177,67 +203,76 @@ class NodeRunner:
         receipts = store_instance_reports([*waiting.values(), *progress])
         for task, text in progress_texts.items():
             task.stored_progress = text
+        # The receipts are in report order. The extra ones belong to progress reports, which nothing waits for.
         for task, receipt in zip(waiting, receipts, strict=False):
-            task.report, task.stored_progress, task.job.progress = None, "", ""
-            task.job.has_news |= receipt.stored
+            task.report = None
+            task.stored_progress = ""
+            task.job.progress = ""
+            task.job.needs_advance |= receipt.stored
             self._spawn(partial(task.context.run, self._resume_task, task, receipt))
 
     def _close_finished(self, done: Sequence[RunningAction]) -> None:
-        """Forget actions that are done, and wake the engine for their deployments."""
+        """Remove finished actions, and have the engine advance their deployments."""
         with self._condition:
             self._tasks = tuple(task for task in self._tasks if task not in done)
             for task in done:
                 self._ended.update(task.job.ended)
                 if task.job.pause_s:
                     self._paused.append((task.action, timezone.now() + timedelta(seconds=task.job.pause_s)))
-                if task.job.pause_s and task.action.verb is ActionKind.COLLECT:
+                if task.job.pause_s and task.action.kind is ActionKind.COLLECT:
+                    # Restore the exit, so that the postponed collection is retried.
                     self._ended.add(task.action.assignment.execution_id)
         if removed := {task.job.allocation.deployment_id for task in done if task.removing}:
-            # Another process may have ended one, and its clean-up has then found the execution in its network.
+            # If another process has already ended the deployment, its clean-up found the network still in use by
+            # this execution. Repeat the clean-up.
             ended_deployments = Deployment.objects.filter(
                 pk__in=removed, status__in=states.TERMINAL
             ).order_by()
             wake_nodes(
                 ((self.node_id, key) for key in ended_deployments.values_list("pk", flat=True)), CLEAN_UP_TASK
             )
-        if changed := [
-            task.job.allocation.deployment_id for task in done if task.job.has_news or task.removing
-        ]:
-            self._spawn(
-                partial(
-                    self.advance, changed, {task.job.allocation.deployment_id: task.request for task in done}
-                )
-            )
+        changed = [
+            task.job.allocation.deployment_id for task in done if task.job.needs_advance or task.removing
+        ]
+        if changed:
+            request_ids = {task.job.allocation.deployment_id: task.request_id for task in done}
+            self._spawn(partial(self.advance, changed, request_ids))
 
     def _list_blocked_deployments(self) -> set[str]:
-        """Return the deployments that must not end yet: one that has ended leaves nothing on the machine."""
+        """Return the deployments that must not end yet, because one of their executions is still being removed."""
         return {task.job.allocation.deployment_id for task in self._tasks if task.removing}
 
     def _start_due_actions(self) -> None:
         now = timezone.now()
         with self._condition:
             self._paused = [(action, until) for action, until in self._paused if until > now]
-            paused = {(action.verb, action.subject): until for action, until in self._paused}
-            ended, requests = frozenset(self._ended), dict(self._requests)
+            paused = {(action.kind, action.subject): until for action, until in self._paused}
+            ended = frozenset(self._ended)
+            request_ids = dict(self._request_ids)
+        # Query without the lock, so that action threads are not blocked in `_notify`.
         assignments = self.load_assignments(ended, now)
-        under_way = {task.action: task for task in self._tasks}
-        node = NodeState(limits=LIMITS, ended=ended, under_way=under_way, paused=paused)
+        in_progress = {task.action: task for task in self._tasks}
+        node = NodeState(limits=LIMITS, ended=ended, in_progress=in_progress, paused=paused)
         step = reconcile_node(assignments, node, now)
-        for action in step.cancel:
-            under_way[action].job.unwanted = True
-        tasks = _build_tasks(step.begin, self._notify, requests)
+        for action in step.to_cancel:
+            in_progress[action].job.cancel_requested = True
+        tasks = _build_tasks(step.to_start, self._notify, request_ids)
         collected = {
-            action.assignment.execution_id for action in step.begin if action.verb is ActionKind.COLLECT
+            action.assignment.execution_id for action in step.to_start if action.kind is ActionKind.COLLECT
         }
         with self._condition:
-            self._ended -= collected | ended.difference(assignment.execution_id for assignment in assignments)
-            self._tasks, self._next_at = (*self._tasks, *tasks), step.next_at
-            # A request counts until its deployment is at rest, so also for the actions that follow a start.
+            # Subtract only ids from the snapshot: other threads may have recorded more exits since.
+            unassigned = ended - {assignment.execution_id for assignment in assignments}
+            self._ended -= collected | unassigned
+            self._tasks = (*self._tasks, *tasks)
+            self._next_at = step.next_at
+            # Keep a request id until its deployment is idle, so that follow-up actions log it too.
             busy = {assignment.deployment_id for assignment in assignments if assignment.due_at}
             busy |= {task.job.allocation.deployment_id for task in self._tasks}
-            for key in requests.keys() - busy:
-                if self._requests.get(key) == requests[key]:
-                    del self._requests[key]
+            for key in request_ids.keys() - busy:
+                # `retry` may have stored a newer id since the snapshot.
+                if self._request_ids.get(key) == request_ids[key]:
+                    del self._request_ids[key]
         for task in tasks:
             self._spawn(partial(task.context.run, self._resume_task, task, None))
 
@@ -247,22 +282,21 @@ class NodeRunner:
 
 
 def _build_tasks(
-    actions: Sequence[NodeAction], notify: Callable[[], object], requests: Mapping[str, str]
+    actions: Sequence[NodeAction], notify: Callable[[], object], request_ids: Mapping[str, str]
 ) -> list[RunningAction]:
     """Return a task for each action whose instance is still in the same attempt."""
-    unended = Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL).order_by()
-    rows = (
-        select_allocation_relations(unended).in_bulk([action.assignment.key for action in actions])
-        if actions
-        else {}
-    )
-    return [
-        RunningAction(
-            action, InstanceWork(row, notify, progress=row.progress), requests.get(row.deployment_id, "")
-        )
-        for action in actions
-        if (row := rows.get(action.assignment.key)) and row.execution_id == action.assignment.execution_id
-    ]
+    if not actions:
+        return []
+    unfinished = Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL).order_by()
+    instances = select_allocation_relations(unfinished).in_bulk([action.assignment.key for action in actions])
+    tasks = []
+    for action in actions:
+        instance = instances.get(action.assignment.key)
+        if instance is None or instance.execution_id != action.assignment.execution_id:
+            continue
+        job = InstanceWork(instance, notify, progress=instance.progress)
+        tasks.append(RunningAction(action, job, request_ids.get(instance.deployment_id, "")))
+    return tasks
 
 
 @cache

@@ -1,4 +1,4 @@
-"""An action under way: it runs in a thread until it has a report, and goes on when a pass has stored that."""
+"""Runs an action in a thread until it yields a report, and resumes it once the runner has stored the report."""
 
 from __future__ import annotations
 
@@ -27,50 +27,57 @@ ACTIONS: Final[Mapping[ActionKind, Callable[[InstanceWork], ActionSteps | None]]
 
 
 class RunningAction:
-    """Either a thread works on it, or its `report` waits for a pass, or it is `done`."""
+    """An action in one of three states: running in a thread, waiting for its `report` to be stored, or `done`."""
 
-    def __init__(self, action: NodeAction, job: InstanceWork, request: str) -> None:
-        self.action, self.job, self.request = action, job, request
-        self.context = Context()  # its log ids and its span outlast the change of threads
+    def __init__(self, action: NodeAction, job: InstanceWork, request_id: str) -> None:
+        self.action = action
+        self.job = job
+        self.request_id = request_id
+        self.context = Context()  # carries the log ids and the trace span across threads
         self.report: InstanceReport | None = None
         self.done = False
         self.stored_progress = job.progress
-        self.removing = False  # its end is stored, and its execution is still there
+        self.removing = False  # its exit is reported, but its execution may still exist
         self._steps = self._run_traced()
 
     def __str__(self) -> str:
-        return f"{self.action.verb} of {self.action.subject}"
+        return f"{self.action.kind} of {self.action.subject}"
 
     def resume(self, receipt: ReportReceipt | None) -> None:
-        """Work until the next report, or to the end. After a fault, the sweep has the action repeated."""
+        """Run the action until its next report or its end. After an error, the next sweep retries it."""
         try:
             self.report = next(self._steps) if receipt is None else self._steps.send(receipt)
             return
         except StopIteration:
             pass
         except Interrupted:
-            self.job.wait()
+            self.job.retry_later()
         except Exception:
             logger.exception("%s", self)
-            self.job.wait(self.job.progress)
+            self.job.retry_later(self.job.progress)
+        # Set last: the runner reads `job` without a lock as soon as it sees `done`.
         self.done = True
 
     def discard_report(self) -> None:
-        """Drop what the site cannot store. The action is repeated if it has waited for that."""
+        """Drop a report that could not be stored. An action that waits for its receipt is aborted and retried."""
         self.stored_progress = self.job.progress
         if self.report is not None:
             self.context.run(self._steps.close)
-            self.job.wait(self.job.progress)
-            self.report, self.removing, self.done = None, False, True
-            self.job.ring()
+            self.job.retry_later(self.job.progress)
+            self.report = None
+            self.removing = False
+            self.done = True
+            self.job.wake_runner()
 
     def _run_traced(self) -> ActionSteps:
         allocation = self.job.allocation
         with (
             bind_log_ids(
-                request=self.request, allocation=allocation.public_id, deployment=allocation.deployment_id
+                request=self.request_id, allocation=allocation.public_id, deployment=allocation.deployment_id
             ),
-            trace_deployment(f"allocation_{self.action.verb}", allocation.deployment_id),
+            trace_deployment(f"allocation_{self.action.kind}", allocation.deployment_id),
         ):
             raise_if_stopping()
-            yield from ACTIONS[self.action.verb](self.job) or ()
+            steps = ACTIONS[self.action.kind](self.job)
+            if steps is not None:  # SETTLE is a plain function
+                yield from steps

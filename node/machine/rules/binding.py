@@ -1,7 +1,7 @@
 """Read the address on which a public port listens: all addresses of the machine, or one of them.
 
-The address is part of `public: "127.0.0.1:20432"` and not a member of its own: a release that does not know addresses
-refuses this text, but would ignore another member and open the port to everybody.
+The address is part of `public: "127.0.0.1:20432"` and not a field of its own: a release that does not know addresses
+refuses this text, but would ignore another field and open the port to everybody.
 """
 
 from __future__ import annotations

@@ -22,8 +22,9 @@ from capabilities.rules.refusal import Reason, Refusal
 
 HIGHEST_PORT: Final = 65_535
 # The preferences of a node with its ranges: for people of its own site, and for other sites.
-OWN_SITE, OTHER_SITES = "ports_own_site", "ports_other_sites"
-NAMED_TRIES = 16  # so many ports belong to a name; if none of them is free, any port will do
+OWN_SITE = "ports_own_site"
+OTHER_SITES = "ports_other_sites"
+PORTS_PER_NAME = 16  # candidates derived from a name before falling back to a random port
 _RANGE = re.compile(r"([0-9]{1,5})(?:\s*-\s*([0-9]{1,5}))?")
 
 
@@ -64,18 +65,20 @@ class PortRange:
 
 
 LOOPBACK: Final = ("127.0.0.1", "localhost", "[::1]")
-_AT = re.compile(r"(?:https?://|/ip[46]/)(?P<host>\[[^]]+\]|[^/:]+)(?::|/tcp/|/udp/)(?P<port>[0-9]{1,5})\b.*")
+_SITE_ADDRESS = re.compile(
+    r"(?:https?://|/ip[46]/)(?P<host>\[[^]]+\]|[^/:]+)(?::|/tcp/|/udp/)(?P<port>[0-9]{1,5})\b.*"
+)
 
 
 def extract_local_port(address: str, hosts: Collection[str]) -> int:
     """Return the port of a site's address (a URL or multiaddr) if it is on one of `hosts`, else 0."""
-    match = _AT.fullmatch(address)
+    match = _SITE_ADDRESS.fullmatch(address)
     return int(match["port"]) if match and match["host"] in hosts else 0
 
 
 @dataclass(frozen=True, slots=True)
 class PortRanges:
-    """The ports that a node offers: `named` to those who name a number, `drawn` to those who take any."""
+    """The port ranges that a node offers: `named` for static ports, `drawn` for dynamic ones."""
 
     named: PortRange
     drawn: PortRange
@@ -92,9 +95,12 @@ class PortRanges:
         if not own:
             others = PortRange.parse(text) if (text := preferences.get(OTHER_SITES)) else usual
             return cls(others, others)
-        text = preferences.get(OWN_SITE)
-        named = PortRange.parse(text) if text else PortRange(min(own_from, usual.low), usual.high)
-        return cls(named, PortRange(usual.low if usual.low in named else named.low, named.high))
+        if text := preferences.get(OWN_SITE):
+            static_range = PortRange.parse(text)
+        else:
+            static_range = PortRange(min(own_from, usual.low), usual.high)
+        lowest_dynamic = usual.low if usual.low in static_range else static_range.low
+        return cls(static_range, PortRange(lowest_dynamic, static_range.high))
 
 
 def _describe_no_holder(port: int) -> str:
@@ -110,25 +116,27 @@ def list_static_port_conflicts(
     allowed: PortRange,
     holder: Callable[[int], str] = _describe_no_holder,
 ) -> tuple[Reason, ...]:
-    """Return why the allocation cannot reserve `ports`; empty when it can.
+    """Return the reasons why the allocation cannot reserve `ports`, if any.
 
-    `held` maps a port to the allocation that holds it. A port that this allocation holds already passes without a
-    look at the host, where the allocation itself may listen. `holder` names what has a port, as far as the caller may
-    know it.
+    `held` maps each port to its allocation. A port that this allocation already holds is not probed, because the
+    allocation itself may be listening on it. `holder` describes a port's user, if the caller may see it.
     """
     reasons = []
-    before: set[int] = set()
+    seen: set[int] = set()
     for port in ports:
-        reason, twice = "", port in before
-        before.add(port)
-        if twice:
+        reason = ""
+        is_duplicate = port in seen
+        seen.add(port)
+        if is_duplicate:
             reason = f"port {port} is asked for twice"
         elif port not in allowed:
             reason = f"port {port} is outside allowed range [{allowed}]"
         elif held.get(port) == allocation_id:
             continue
         elif port in held:
-            reason = f"port {port} is already reserved" + (f" by {name}" if (name := holder(port)) else "")
+            reason = f"port {port} is already reserved"
+            if holder_name := holder(port):
+                reason += f" by {holder_name}"
         elif busy(port):
             reason = f"port {port} is not free: {holder(port) or 'something on this machine'} uses it"
         if reason:
@@ -139,17 +147,24 @@ def list_static_port_conflicts(
                     message=f"cannot allocate port {port}: {reason}",
                     needed=str(port),
                     available=str(allowed),
-                    hint=("end what has it, or " if port in held else "")
-                    + f"choose another port in {allowed}, or 0 for a dynamic one"
-                    + ("" if port in allowed else f"; the node's owner sets the range: {DMS} preferences"),
+                    hint=_build_conflict_hint(port, held, allowed),
                 )
             )
     return tuple(reasons)
 
 
+def _build_conflict_hint(port: int, held: Collection[int], allowed: PortRange) -> str:
+    hint = f"choose another port in {allowed}, or 0 for a dynamic one"
+    if port in held:
+        hint = f"end what has it, or {hint}"
+    if port not in allowed:
+        hint += f"; the node's owner sets the range: {DMS} preferences"
+    return hint
+
+
 def derive_ports_from_name(name: str, allowed: PortRange) -> Iterator[int]:
-    """Yield the ports that belong to a name, the same ones each time."""
-    for turn in range(NAMED_TRIES):
+    """Yield a deterministic sequence of candidate ports for a name."""
+    for turn in range(PORTS_PER_NAME):
         number = int.from_bytes(sha256(f"{name}\0{turn}".encode()).digest()[:8])
         yield allowed.low + number % (allowed.high - allowed.low + 1)
 
@@ -165,37 +180,29 @@ def choose_dynamic_ports(
     inherited: Collection[int] = (),
     former: Sequence[int] = (),
 ) -> list[int]:
-    """Return `count` ports that nobody holds and nothing on the host uses.
+    """Return `count` ports that are neither reserved nor in use on the host.
 
-    Each of the first ones belongs to one of `names`, the others are drawn at random. Among the ports of a name, an
-    `inherited` one comes first: a predecessor had it under that name. Before all comes its `former` number.
+    For the port at each index, try its `former` number, then the ports derived from its entry in `names`, then
+    random ports. Among derived ports, `inherited` ones go first, because a predecessor had them under that name.
     """
     if count < 1:
         raise Refusal("no_ports", f"cannot allocate {count} ports", hint="ask for one port or more")
     free_count = allowed.count_free(held)
     if free_count >= count:
-        rest, chosen = _iter_shuffled_free_ports(allowed, held, random), list[int]()
-        for number, name in enumerate((*names[:count], *[""] * (count - len(names)))):
-            name_ports = (
-                sorted(
-                    derive_ports_from_name(name, allowed), key=lambda candidate: candidate not in inherited
-                )
-                if name
-                else ()
-            )
-            candidates = chain(
-                (candidate for candidate in former[number : number + 1] if candidate in allowed),
-                name_ports,
-                rest,
-            )
-            port = next(
-                (
-                    candidate
-                    for candidate in candidates
-                    if candidate not in held and candidate not in chosen and not busy(candidate)
-                ),
-                0,
-            )
+        random_ports = _iter_shuffled_free_ports(allowed, held, random)
+        chosen: list[int] = []
+
+        def is_free(port: int) -> bool:
+            return port not in held and port not in chosen and not busy(port)
+
+        for index in range(count):
+            preferred = []
+            if index < len(former) and former[index] in allowed:
+                preferred.append(former[index])
+            if index < len(names) and names[index]:
+                derived = derive_ports_from_name(names[index], allowed)
+                preferred += sorted(derived, key=lambda candidate: candidate not in inherited)
+            port = next(filter(is_free, chain(preferred, random_ports)), None)
             if not port:
                 break
             chosen.append(port)

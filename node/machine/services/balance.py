@@ -1,4 +1,4 @@
-"""The sums of a node's ledger, and what ledger and machine have free for one deployment. Nothing is written here."""
+"""Read-only ledger totals, and the capacity that a node has free for one deployment."""
 
 from __future__ import annotations
 
@@ -39,35 +39,39 @@ from node.volume.services import sum_charges_by_allocation, sum_settled_volume_b
 
 @dataclass(frozen=True, slots=True)
 class ClaimantCapacity:
-    """The free room of a node for one deployment. `apart`: the allocations that never run beside it, whose room
-    and ports count as free."""
+    """A node's free capacity for one deployment.
+
+    `non_concurrent` has the allocations that never run at the same time as it. Their resources and ports count as free.
+    """
 
     view: LedgerView
     headroom: Headroom
-    apart: frozenset[str] = frozenset()
+    non_concurrent: frozenset[str] = frozenset()
 
 
-def has_expired(line: Reservation, now: datetime) -> bool:
-    """Say whether a line is a commit whose time is over."""
+def has_expired(reservation: Reservation, now: datetime) -> bool:
+    """Return whether a reservation is committed, not yet allocated, and past its expiry."""
     return (
-        line.state == Reservation.State.COMMITTED and line.expires_at is not None and line.expires_at <= now
+        reservation.state == Reservation.State.COMMITTED
+        and reservation.expires_at is not None
+        and reservation.expires_at <= now
     )
 
 
-def build_ledger_account(lines: Iterable[Reservation], now: datetime) -> LedgerAccount:
-    """Return the account of one node's lines. An expired commit counts as free even before the sweep deletes it."""
-    valid = [line for line in lines if not has_expired(line, now)]
-    keys = {line.pk: line.allocation_id for line in valid}
+def build_ledger_account(reservations: Iterable[Reservation], now: datetime) -> LedgerAccount:
+    """Build the account of one node's reservations. Expired ones count as free even before they are deleted."""
+    valid = [reservation for reservation in reservations if not has_expired(reservation, now)]
+    keys = {reservation.pk: reservation.allocation_id for reservation in valid}
     return LedgerAccount(
         LedgerEntry(
-            line.allocation_id,
-            LedgerHolder(line.owner_id, line.deployment_id),
-            read_row_resources(line),
-            line.state == Reservation.State.ALLOCATED,
-            tuple(line.predecessors),
-            frozenset(keys[pk] for pk in line.lenders if pk in keys),
+            reservation.allocation_id,
+            LedgerHolder(reservation.owner_id, reservation.deployment_id),
+            read_row_resources(reservation),
+            reservation.state == Reservation.State.ALLOCATED,
+            tuple(reservation.predecessors),
+            frozenset(keys[pk] for pk in reservation.lenders if pk in keys),
         )
-        for line in valid
+        for reservation in valid
     )
 
 
@@ -85,59 +89,69 @@ def resolve_machine_usage(node: Node, usage: UsageDocument | None) -> MachineUsa
 
 def compute_free_capacity(
     node: Node,
-    row: Onboarding,
+    onboarding: Onboarding,
     account: LedgerAccount,
     usage: MachineUsage | None,
     claimant: Claimant = ANYBODY,
 ) -> ClaimantCapacity:
-    """Return what is free for the claimant. The room of unused images counts as free, because the node deletes them
-    when it needs their room."""
+    """Return the capacity free for the claimant. Unused images count as free: the node deletes them on demand."""
     outdated = account.list_outdated_entries(claimant)
-    apart, lent = (
-        account.list_entries(account.list_never_concurrent(claimant)),
-        account.list_entries(account.list_lenders(claimant)) + outdated,
-    )
-    # The data that the lenders wrote to volumes is part of their lines now, and stays when these end.
+    non_concurrent = account.list_entries(account.list_never_concurrent(claimant))
+    lent = account.list_entries(account.list_lenders(claimant)) + outdated
+    # Data that lenders wrote to volumes is covered by their reservations now, and stays on disk after they end.
     charges = sum_charges_by_allocation(node) if lent else {}
-    stays = sum(min(charges.get(entry.allocation_id, 0), entry.amount.disk_bytes) for entry in lent)
+    retained_bytes = sum(min(charges.get(entry.allocation_id, 0), entry.amount.disk_bytes) for entry in lent)
     view = build_node_ledger_view(
-        node, row, account.filter_concurrent(claimant), evict_unused_images=True, more_volumes_bytes=stays
+        node,
+        onboarding,
+        account.filter_concurrent(claimant),
+        evict_unused_images=True,
+        more_volumes_bytes=retained_bytes,
     )
     # The view leaves out the claimant's predecessors. Their load must not be taken for that of the owner.
-    headroom = _compute_headroom(view, usage, account.list_gpus(), row.gpu_faults)
+    headroom = _compute_headroom(view, usage, account.list_gpus(), onboarding.gpu_faults)
     headroom = compute_headroom_after_stop(headroom, lent, claimant.predecessors.in_use)
-    return ClaimantCapacity(view, headroom, frozenset(entry.allocation_id for entry in apart + outdated))
+    return ClaimantCapacity(
+        view, headroom, frozenset(entry.allocation_id for entry in non_concurrent + outdated)
+    )
 
 
 def compute_capacity_shares(
     node: Node,
-    row: Onboarding,
+    onboarding: Onboarding,
     account: LedgerAccount,
     usage: MachineUsage | None,
     claimant: Claimant,
     items: Sequence[LedgerItem],
 ) -> tuple[dict[str, CapacityShare], LedgerView]:
     """Return the share of each item, and the ledger without them. Raise ShortageError if one does not fit."""
-    outdated, before = account.list_lendable_keys(claimant), claimant.predecessors
+    outdated = account.list_lendable_keys(claimant)
+    predecessors = claimant.predecessors
 
-    def free_without(keys: frozenset[str]) -> tuple[LedgerView, Headroom]:
+    def compute_free_without(keys: frozenset[str]) -> tuple[LedgerView, Headroom]:
         free = compute_free_capacity(
-            node, row, account, usage, Claimant(claimant.holder, replace(before, outdated=keys))
+            node, onboarding, account, usage, Claimant(claimant.holder, replace(predecessors, outdated=keys))
         )
         if not free.view.kept_containers.disk_bytes:
             return free.view, free.headroom
         own_bytes = sum_kept_container_bytes(node, allocation_id__in=[item.allocation_id for item in items])
         return credit_kept_container_bytes(free.view, free.headroom, own_bytes)
 
-    view, headroom = free_without(outdated)
+    # First check that the items fit once all outdated instances have stopped.
+    view, headroom = compute_free_without(outdated)
     shares = {
         key: CapacityShare(amount, outdated)
         for key, amount in assign_resources(view, items, headroom).items()
     }
     if outdated:
-        view, headroom = free_without(frozenset())
+        # Then try to let each item wait for only some of them, or for none.
+        view, headroom = compute_free_without(frozenset())
         lending = CapacityLender(
-            view, headroom, account.entries[claimant.holder], before.in_use, sum_charges_by_allocation(node)
+            view,
+            headroom,
+            account.entries[claimant.holder],
+            predecessors.in_use,
+            sum_charges_by_allocation(node),
         )
         shares = lending.distribute_capacity(items, outdated) or shares
     return shares, view
@@ -145,26 +159,30 @@ def compute_capacity_shares(
 
 def build_node_ledger_view(
     node: Node,
-    row: Onboarding,
+    onboarding: Onboarding,
     account: LedgerAccount,
     *,
     evict_unused_images: bool = False,
     more_volumes_bytes: int = 0,
 ) -> LedgerView:
-    """Return the node's ledger. Of a successor, only what exceeds the room of its lenders counts as committed."""
-    (busy, unused), in_volumes, in_containers = _load_stored_bytes(node)
-    spare = unused if evict_unused_images else 0
+    """Return the node's ledger totals. A successor counts only with what it needs beyond its lenders' capacity."""
+    image_bytes, in_volumes, in_containers = _load_stored_bytes(node)
+    used_image_bytes, unused_image_bytes = image_bytes
+    spare = unused_image_bytes if evict_unused_images else 0
     allocated = account.sum_allocated()
     view = build_ledger_view(
-        read_row_resources(row, node),
+        read_row_resources(onboarding, node),
         [compute_resource_excess(account.compute_peak_held(), allocated)],
         [allocated],
         volumes_bytes=in_volumes + more_volumes_bytes,
-        images_bytes=busy + unused - spare,
+        images_bytes=used_image_bytes + unused_image_bytes - spare,
         kept_bytes=in_containers,
     )
     return replace(
-        view, spare_bytes=spare, over_ram_bytes=row.over_ram_bytes, hardware=Resources.parse(node.hardware)
+        view,
+        spare_bytes=spare,
+        over_ram_bytes=onboarding.over_ram_bytes,
+        hardware=Resources.parse(node.hardware),
     )
 
 
@@ -190,18 +208,17 @@ def _compute_headroom(
     held: Iterable[Gpu] = (),
     faults: Mapping[str, str] = NO_FAULTS,
 ) -> Headroom:
-    """Return what the machine has free, less the commits that are not in use yet and the disk space that the site
-    needs itself."""
+    """Return the machine's measured free capacity, minus pending commits and the site's own disk reserve."""
     states = tuple(find_gpu_states(view.onboarded.gpus, usage.gpus if usage else (), held, faults))
     if usage is None:
         return Headroom(gpu_states=states)
-    promised_vram = {gpu.identity: gpu.vram_bytes for gpu in view.committed.gpus}
+    committed_vram = {gpu.identity: gpu.vram_bytes for gpu in view.committed.gpus}
     disk_free = usage.disk_free_bytes + view.spare_bytes
     return Headroom(
         ram_bytes=max(0, usage.ram_free_bytes + view.over_ram_bytes - view.committed.ram_bytes),
         disk_bytes=max(0, disk_free - view.committed.disk_bytes - NUMBERS.home_min_free_bytes),
         gpu_vram_bytes={
-            use.gpu.identity: max(0, use.vram_free_bytes - promised_vram.get(use.gpu.identity, 0))
+            use.gpu.identity: max(0, use.vram_free_bytes - committed_vram.get(use.gpu.identity, 0))
             for use in usage.gpus
             if use.gpu.vram_bytes
         },

@@ -27,14 +27,16 @@ from node.machine.services.ports import PortAllocator
 from node.models import Node
 from node.workers.selectors import list_absence_reasons
 
-# Up to so many GPU demands are matched again for each question. Earlier ones keep the GPUs that they got.
-GPUS_OPEN_MAX = 64
+# Up to this many GPU demands are matched again in every check. Beyond that, earlier ones keep their GPUs.
+MAX_REMATCHED_GPU_DEMANDS = 64
 
 
 @dataclass(frozen=True, slots=True)
 class SpareCapacity:
-    """The resources that a node can still promise, and its ports. `whole`: what its ledger has free, regardless of
-    the queue and of other programs on the machine. `gpus`: the states of the offered cards."""
+    """The resources and the number of ports that a node can still commit.
+
+    `whole` is what the ledger has free, ignoring the queue and other programs. `gpus` has the offered GPUs' states.
+    """
 
     free: Resources = Resources()
     ports: int = 0
@@ -43,8 +45,10 @@ class SpareCapacity:
 
 
 class CapacityChecker:
-    """Says whether demands fit on a node, beside those that were taken before. Its cost does not grow with their
-    number."""
+    """Checks whether demands fit on a node in addition to those already deducted.
+
+    The cost of a check does not grow with the number of deducted demands.
+    """
 
     def __init__(
         self,
@@ -55,62 +59,79 @@ class CapacityChecker:
         empty: bool = False,
         claimant: Claimant = ANYBODY,
     ) -> None:
-        """`ahead`: deployments in the queue for which resources are kept. `empty`: assume that nothing runs on
-        the machine, to find what can never fit. `claimant`: for whom the demands are."""
-        self._taken, self._gpus = Resources(), list[Resources]()
-        self._static, self._dynamic = set[int](), 0
-        row, now = find_onboarding(node), timezone.now()
-        self._onboarded = row is not None
-        if row is None:
+        """Load the node's free capacity for `claimant`.
+
+        `ahead` has the queued deployments for which resources are set aside. `empty` assumes an idle machine, to
+        find demands that can never fit.
+        """
+        self._deducted = Resources()
+        self._gpu_demands = list[Resources]()
+        self._static_ports = set[int]()
+        self._dynamic_port_count = 0
+        onboarding = find_onboarding(node)
+        now = timezone.now()
+        self._onboarded = onboarding is not None
+        if onboarding is None:
             return
-        account, measured = load_ledger_account(node, now), resolve_machine_usage(node, usage)
-        own = compute_free_capacity(node, row, account, measured, claimant)
-        view, headroom, self._apart = own.view, own.headroom, own.apart
-        self._unavailable_reasons = (
-            () if empty else list_absence_reasons(node.pk, now) + list_draining_reasons(row.node)
-        )
-        self._free_without_queue = view, rules.UNKNOWN_HEADROOM if empty else headroom
+        account = load_ledger_account(node, now)
+        measured = resolve_machine_usage(node, usage)
+        capacity = compute_free_capacity(node, onboarding, account, measured, claimant)
+        self._node = node
+        self._empty = empty
         self._ahead = ahead
-        self._free = rules.build_empty_ledger_view(view) if empty else view, self._free_without_queue[1]
-        if ahead.count and own.apart and not empty:
-            # Only what is free for everybody can be kept for the queue.
-            common = compute_free_capacity(node, row, account, measured)
-            left = rules.set_aside_capacity(common.view, common.headroom, _build_ledger_items([ahead.kept]))
-            self._free = add_lent_capacity(left, (common.view, common.headroom), self._free)
+        self._non_concurrent = capacity.non_concurrent
+        self._unavailable_reasons: tuple[Reason, ...] = ()
+        self._held_ports: dict[int, str] = {}
+        if empty:
+            self._free_without_queue = capacity.view, rules.UNKNOWN_HEADROOM
+            self._free = rules.build_empty_ledger_view(capacity.view), rules.UNKNOWN_HEADROOM
+        else:
+            self._unavailable_reasons = list_absence_reasons(node.pk, now) + list_draining_reasons(
+                onboarding.node
+            )
+            self._free_without_queue = capacity.view, capacity.headroom
+            self._free = self._free_without_queue
+            reserved_ports = PortAllocator(node, non_concurrent=capacity.non_concurrent).list_held_ports()
+            self._held_ports = reserved_ports | dict.fromkeys(ahead.ports, "queue")
+        if ahead.count and capacity.non_concurrent and not empty:
+            # The queue cannot use capacity that is free only for this claimant, so set aside from the rest.
+            common = compute_free_capacity(node, onboarding, account, measured)
+            remaining = rules.set_aside_capacity(
+                common.view, common.headroom, _build_ledger_items([ahead.kept])
+            )
+            self._free = add_lent_capacity(remaining, (common.view, common.headroom), self._free)
         elif ahead.count:
             self._free = rules.set_aside_capacity(*self._free, _build_ledger_items([ahead.kept]))
-        self._node, self._empty = node, empty
-        self._held = (
-            {}
-            if empty
-            else PortAllocator(node, apart=own.apart).list_held_ports() | dict.fromkeys(ahead.ports, "queue")
-        )
         self._allocators: dict[tuple[bool, int | None], tuple[PortAllocator, int]] = {}
 
     def _get_port_allocator(self, own: bool, asker: Identity | None = None) -> tuple[PortAllocator, int]:
         """Return the allocator for people of the own site, or for other sites, and how many ports are free for them."""
         key = own, asker.pk if asker else None
         if key not in self._allocators:
-            allocator = PortAllocator(self._node, own=own, asker=asker, apart=self._apart)
-            self._allocators[key] = allocator, allocator.ranges.drawn.count_free(self._held)
+            allocator = PortAllocator(self._node, own=own, asker=asker, non_concurrent=self._non_concurrent)
+            self._allocators[key] = allocator, allocator.ranges.drawn.count_free(self._held_ports)
         return self._allocators[key]
 
     def compute_spare_capacity(self, *, own: bool = True) -> SpareCapacity:
-        """Return what the node can promise beside the deployments ahead, to people of its own site or to other sites.
-        Taken demands do not count."""
+        """Return what the node can commit after the queued deployments, ignoring deducted demands.
+
+        `own` selects the port range for this site's users instead of that for other sites.
+        """
         if not self._onboarded:
             return SpareCapacity()
-        whole, gpus = self._free_without_queue[0].free, self._free_without_queue[1].gpu_states
+        full_view, full_headroom = self._free_without_queue
         if self._unavailable_reasons:
-            return SpareCapacity(whole=whole, gpus=gpus)
-        free, headroom = self._free[0].free, self._free[1]
-        available = {
-            unit: getattr(free, unit)
-            if (real := getattr(headroom, unit, None)) is None
-            else min(getattr(free, unit), real)
-            for unit in UNITS
-        }
-        return SpareCapacity(Resources(**available), self._get_port_allocator(own)[1], whole, gpus)
+            return SpareCapacity(whole=full_view.free, gpus=full_headroom.gpu_states)
+        view, headroom = self._free
+        available = {unit: getattr(view.free, unit) for unit in UNITS}
+        for unit in UNITS:
+            measured_free = getattr(headroom, unit, None)
+            if measured_free is not None:
+                available[unit] = min(available[unit], measured_free)
+        _, free_port_count = self._get_port_allocator(own)
+        return SpareCapacity(
+            Resources(**available), free_port_count, full_view.free, full_headroom.gpu_states
+        )
 
     def list_shortages(
         self,
@@ -129,27 +150,33 @@ class CapacityChecker:
         if not self._onboarded:
             return (_build_not_onboarded_reason(),)
         # Demands without GPUs are checked as one sum: there may be thousands.
-        whole = sum_resource_amounts([part for part in parts if not part.gpus])
-        gpus = [part for part in parts if part.gpus]
-        items = _build_ledger_items([add_resources(self._taken, whole), *(self._gpus if gpus else ()), *gpus])
-        gaps = rules.list_capacity_gaps(self._free[0], items, self._free[1])
+        total_without_gpus = sum_resource_amounts([part for part in parts if not part.gpus])
+        demands = [add_resources(self._deducted, total_without_gpus)]
+        if gpu_demands := [part for part in parts if part.gpus]:
+            # Match the earlier GPU demands again: moving one to another GPU may let the new ones fit.
+            demands += self._gpu_demands + gpu_demands
+        items = _build_ledger_items(demands)
+        view, headroom = self._free
+        gaps = rules.list_capacity_gaps(view, items, headroom)
         if gaps and self._ahead.count:
-            plain = rules.list_capacity_gaps(self._free_without_queue[0], items, self._free_without_queue[1])
-            gaps = rules.annotate_queue_gaps(gaps, plain, self._ahead.whom, self._ahead.hint)
+            full_view, full_headroom = self._free_without_queue
+            gaps_without_queue = rules.list_capacity_gaps(full_view, items, full_headroom)
+            gaps = rules.annotate_queue_gaps(gaps, gaps_without_queue, self._ahead.whom, self._ahead.hint)
         allocator, ports_free = self._get_port_allocator(own, asker)
         allowed = allocator.ranges.drawn
-        twice = [port for port in dict.fromkeys(static_ports) if port in self._static]
+        duplicates = [port for port in dict.fromkeys(static_ports) if port in self._static_ports]
         reasons = list_static_port_conflicts(
-            [*twice, *static_ports],
+            [*duplicates, *static_ports],
             allocation_id="",
-            held=self._held,
+            held=self._held_ports,
             busy=(lambda port: False) if self._empty else allocator.is_port_busy,
             allowed=allocator.ranges.named,
             holder=allocator.describe_holder,
         )
         if dynamic_ports:
-            named = {port for port in static_ports if port in allowed and port not in self._held}
-            free, count = ports_free - len(self._static | named), self._dynamic + dynamic_ports
+            named = {port for port in static_ports if port in allowed and port not in self._held_ports}
+            free = ports_free - len(self._static_ports | named)
+            count = self._dynamic_port_count + dynamic_ports
             if free < count:
                 reasons += (build_port_shortage_reason(count, free, allowed),)
         return self._unavailable_reasons + gaps + reasons
@@ -157,20 +184,20 @@ class CapacityChecker:
     def deduct_demands(
         self, parts: Sequence[Resources], static_ports: Sequence[int] = (), dynamic_ports: int = 0
     ) -> None:
-        """Count these demands in all later answers."""
+        """Count these demands as used in all later checks."""
         # `list_shortages` has checked the CPU traits already.
-        whole = sum_resource_amounts([replace(part, gpus=(), traits=Resources().traits) for part in parts])
-        self._taken = add_resources(self._taken, whole)
-        self._gpus += [Resources(gpus=part.gpus) for part in parts if part.gpus]
-        if len(self._gpus) > GPUS_OPEN_MAX:
-            self._free = rules.set_aside_capacity(*self._free, _build_ledger_items(self._gpus))
-            self._gpus = []
-        self._static.update(static_ports)
-        self._dynamic += dynamic_ports
+        total = sum_resource_amounts([replace(part, gpus=(), traits=Resources().traits) for part in parts])
+        self._deducted = add_resources(self._deducted, total)
+        self._gpu_demands += [Resources(gpus=part.gpus) for part in parts if part.gpus]
+        if len(self._gpu_demands) > MAX_REMATCHED_GPU_DEMANDS:
+            self._free = rules.set_aside_capacity(*self._free, _build_ledger_items(self._gpu_demands))
+            self._gpu_demands = []
+        self._static_ports.update(static_ports)
+        self._dynamic_port_count += dynamic_ports
 
 
 def would_fit_without(node: Node, parts: Sequence[Resources], holders: Collection[LedgerHolder]) -> bool:
-    """Say whether demands would fit into a node's offer once these deployments have left."""
+    """Return whether demands would fit into a node's offer once these deployments have left."""
     if (offer := find_onboarding(node)) is None:
         return False
     account = load_ledger_account(node, timezone.now())

@@ -37,8 +37,10 @@ def read_gpu_states(node: Node, uses: Iterable[GpuUse]) -> list[GpuState]:
 
 @transaction.atomic
 def record_gpu_fault(node: Node, gpu: Gpu, reason: str) -> None:
-    """Take a card out of use, and notify the operators if that is news."""
-    offer, key, reason = lock_ledger(node), make_gpu_key(gpu), reason[:REASON_MAX]
+    """Take a card out of use, and notify the operators unless it was already faulty."""
+    offer = lock_ledger(node)
+    key = make_gpu_key(gpu)
+    reason = reason[:REASON_MAX]
     Onboarding.objects.filter(pk=offer.pk).update(gpu_faults=offer.gpu_faults | {key: reason})
     if key in offer.gpu_faults:
         return

@@ -1,4 +1,4 @@
-"""Writes the lines and ports of one commit. `ledger.commit` calls this under the node's lock."""
+"""Writes the resource and port reservations of one commit. The caller holds the node's ledger lock."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ IMAGES: Final = "workers.tasks.images.look"
 
 @dataclass(frozen=True, slots=True)
 class PendingCommit:
-    """The items of a commit that have no line yet, with the account of their node."""
+    """The items of a commit that have no reservation yet, with the account of their node."""
 
     node: Node
     owner: Identity
@@ -35,23 +35,26 @@ class PendingCommit:
 
 def write_reservations(
     pending: PendingCommit,
-    row: Onboarding,
+    onboarding: Onboarding,
     usage: MachineUsage | None,
-    lines: Sequence[Reservation],
+    reservations: Sequence[Reservation],
     expires_at: datetime,
 ) -> dict[str, LedgerGrant]:
-    """Add a line for each item to the node's `lines`.
+    """Create a reservation for each item. `reservations` are the node's existing ones.
 
     Raise ShortageError with every reason; the caller then rolls back.
     """
-    node, account, claimant = pending.node, pending.account, pending.claimant
+    node = pending.node
+    account = pending.account
+    claimant = pending.claimant
     reasons: list[Reason] = []
     with _collect_refusal_reasons(reasons):
-        shares, view = compute_capacity_shares(node, row, account, usage, claimant, pending.items)
+        shares, view = compute_capacity_shares(node, onboarding, account, usage, claimant, pending.items)
+    # Try the ports even after a resource shortage, so that the refusal lists every reason.
     ports = _reserve_ports(pending, reasons)
     if reasons:
         raise ShortageError(tuple(reasons))
-    numbers = {line.allocation_id: line.pk for line in lines}
+    reservation_pks = {reservation.allocation_id: reservation.pk for reservation in reservations}
     predecessors = sorted(lender.deployment_id for lender in account.list_lenders(claimant))
     Reservation.objects.bulk_create(
         Reservation(
@@ -65,47 +68,56 @@ def write_reservations(
             gpus=[gpu.document() for gpu in amount.gpus],
             expires_at=expires_at,
             predecessors=predecessors,
-            lenders=sorted(numbers[lender] for lender in lenders),
+            lenders=sorted(reservation_pks[lender] for lender in lenders),
         )
         for key, (amount, lenders) in shares.items()
     )
     if account.list_never_concurrent(claimant):
         transfer_ports_to_heirs([node.pk])
-    if sum(item.resources.disk_bytes for item in pending.items) > view.free.disk_bytes - view.spare_bytes:
+    required_disk_bytes = sum(item.resources.disk_bytes for item in pending.items)
+    if required_disk_bytes > view.free.disk_bytes - view.spare_bytes:
         enqueue_on_commit(IMAGES, queue=format_node_queue(node.pk))  # it deletes unused images
     return {key: LedgerGrant(amount, ports[key], lenders) for key, (amount, lenders) in shares.items()}
 
 
 def _reserve_ports(pending: PendingCommit, reasons: list[Reason]) -> dict[str, list[int]]:
     """Reserve the ports of each item, static ones first, and add to `reasons` why that fails."""
-    account, claimant = pending.account, pending.claimant
-    yielding = (
+    account = pending.account
+    claimant = pending.claimant
+    non_concurrent_entries = (
         *account.list_entries(account.list_never_concurrent(claimant)),
         *account.list_outdated_entries(claimant),
     )
-    apart = frozenset(entry.allocation_id for entry in yielding)
+    non_concurrent = frozenset(entry.allocation_id for entry in non_concurrent_entries)
 
     def build_allocator(item: LedgerItem) -> PortAllocator:
-        return PortAllocator(pending.node, own=item.own, asker=pending.owner, apart=apart | item.shares)
+        return PortAllocator(
+            pending.node, own=item.own, asker=pending.owner, non_concurrent=non_concurrent | item.shares
+        )
 
     ports: dict[str, list[int]] = {item.allocation_id: [] for item in pending.items}
-    # A dynamic port must not take what another item names, or had before.
-    for item in (ledger_item for ledger_item in pending.items if ledger_item.static_ports):
+    # Static ports go first, so that a dynamic port cannot take a number that another item requires.
+    for item in pending.items:
+        if not item.static_ports:
+            continue
         with _collect_refusal_reasons(reasons):
             build_allocator(item).allocate_ports(item.allocation_id, item.static_ports)
             ports[item.allocation_id] += item.static_ports
     # Items with the same names get the same numbers, unless they had different ones.
-    drawn: dict[tuple[tuple[str, ...], tuple[int, ...]], Sequence[int]] = {}
+    ports_by_names: dict[tuple[tuple[str, ...], tuple[int, ...]], Sequence[int]] = {}
+    # Items that had ports before go first, so that a new item cannot take their numbers.
     for item in sorted(pending.items, key=lambda ledger_item: not any(ledger_item.former_ports)):
         if item.dynamic_ports and not reasons:
             previous_ports = tuple(filter(None, item.former_ports))
-            former = drawn.get((item.port_names, previous_ports), item.former_ports)
+            former = ports_by_names.get((item.port_names, previous_ports), item.former_ports)
             with _collect_refusal_reasons(reasons):
                 chosen_ports = build_allocator(item).allocate_random(
                     item.allocation_id, item.dynamic_ports, item.port_names, former
                 )
                 ports[item.allocation_id] += chosen_ports
-                drawn[item.port_names, previous_ports] = drawn[item.port_names, ()] = chosen_ports
+                ports_by_names[item.port_names, previous_ports] = ports_by_names[item.port_names, ()] = (
+                    chosen_ports
+                )
     return ports
 
 

@@ -1,4 +1,4 @@
-"""Kept containers as rows: the disk space that ended containers and sandboxes hold while they stay."""
+"""Accounts for the disk space of containers and sandboxes that are kept after they exit."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ REMOVE_UNWANTED: Final = "workers.tasks.execute.remove_unwanted"
 
 
 def list_counted_kept_containers() -> QuerySet[KeptContainer]:
-    """Return the kept containers that count by themselves. While its allocation has a line, that covers the files."""
-    lines = Reservation.objects.exclude(expires_at__lte=timezone.now())
-    return KeptContainer.objects.exclude(allocation_id__in=lines.values("allocation_id"))
+    """Return the kept containers whose disk space no reservation covers."""
+    reservations = Reservation.objects.exclude(expires_at__lte=timezone.now())
+    return KeptContainer.objects.exclude(allocation_id__in=reservations.values("allocation_id"))
 
 
 def sum_kept_container_bytes(node: Node, **filters: object) -> int:
@@ -38,7 +38,7 @@ def build_kept_size_expression() -> Coalesce:
 
 
 def delete_kept_container_rows(rows: QuerySet[KeptContainer]) -> set[UUID]:
-    """Delete these rows, and wake the deployments that wait for their room. Return the nodes that had any."""
+    """Delete these rows, and wake the deployments that wait for their disk space. Return the nodes that had any."""
     nodes = set(rows.values_list("node_id", flat=True))
     if nodes:
         rows.delete()
@@ -49,6 +49,6 @@ def delete_kept_container_rows(rows: QuerySet[KeptContainer]) -> set[UUID]:
 
 
 def remove_kept_containers(**filters: object) -> None:
-    """Have the containers that the lookups choose removed at once. Call it in the transaction that ends their stay."""
+    """Queue the removal of the matching containers. Call this in the transaction that stops keeping them."""
     for node_id in delete_kept_container_rows(KeptContainer.objects.filter(**filters)):
         enqueue_on_commit(REMOVE_UNWANTED, queue=format_node_queue(node_id))

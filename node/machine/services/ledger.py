@@ -1,9 +1,9 @@
-"""The ledger as rows: commit, allocate, release, expire.
+"""The resource ledger in the database: commit, allocate, release and expire reservations.
 
-Every change of a node's lines first raises `Onboarding.generation` in the same transaction. This UPDATE is the lock:
-it takes the row on PostgreSQL and the write lock on SQLite, so that nobody changes the lines during a decision. Ports
-are reserved in the same transaction: all or none. `node.machine.rules.succession` says how a deployment gets the room
-of those that it replaces.
+A commit first increments `Onboarding.generation`. That UPDATE is the ledger lock: it takes the row lock on
+PostgreSQL and the write lock on SQLite, so two commits cannot be granted the same capacity. Ports are reserved in
+the same transaction. `node.machine.rules.succession` explains how a deployment borrows capacity from those it
+replaces.
 """
 
 from __future__ import annotations
@@ -79,14 +79,14 @@ DRAIN_COLUMNS = ("node__name", "node__draining_at", "node__drain_reason")
 
 def ledger(node: Node, usage: UsageDocument | None = None) -> LedgerView:
     """Return the ledger of the node; everything is zero when it is not onboarded."""
-    row = Onboarding.objects.filter(node=node).first()
-    if row is None:
+    onboarding = Onboarding.objects.filter(node=node).first()
+    if onboarding is None:
         return rules.build_ledger_view(Resources(), [], [])
-    view = build_node_ledger_view(node, row, load_ledger_account(node, timezone.now()))
+    view = build_node_ledger_view(node, onboarding, load_ledger_account(node, timezone.now()))
     if not usage:
         return view
     measured = MachineUsage.parse(usage)
-    states = find_gpu_states(view.onboarded.gpus, measured.gpus, view.held_gpus, row.gpu_faults)
+    states = find_gpu_states(view.onboarded.gpus, measured.gpus, view.held_gpus, onboarding.gpu_faults)
     usable = {state.gpu.identity for state in states if state.is_usable}
     free = replace(view.free, gpus=tuple(gpu for gpu in view.free.gpus if gpu.identity in usable))
     return replace(view, free=free, used_by_others=estimate_external_usage(view, measured))
@@ -94,11 +94,10 @@ def ledger(node: Node, usage: UsageDocument | None = None) -> LedgerView:
 
 @dataclass(frozen=True, slots=True)
 class QueueAhead:
-    """The deployments in the queue that come first on a node: their number, and the resources and static ports kept for
-    them.
+    """The queued deployments with priority on a node, and the resources and static ports set aside for them.
 
-    `whom` names them and what they wait for. `hint` says how to start all the same. `others`: the same for the other
-    nodes of the site, by their ids.
+    `whom` describes them and what they wait for. `hint` explains how to start anyway. `others` has the same data for
+    the site's other nodes, by node id.
     """
 
     count: int = 0
@@ -109,12 +108,12 @@ class QueueAhead:
     others: Mapping[UUID, QueueAhead] = field(default_factory=dict)
 
     def get_for_node(self, node: Node) -> QueueAhead:
-        """Return who comes first on another node of the site."""
+        """Return the queued deployments with priority on another node of the site."""
         return self.others.get(node.pk, NOBODY_AHEAD)
 
     @property
     def total(self) -> int:
-        """How many come first on any node of the site."""
+        """The number of queued deployments with priority, summed over all nodes."""
         return self.count + sum(other.count for other in self.others.values())
 
 
@@ -124,14 +123,13 @@ NOBODY_AHEAD: Final = QueueAhead()
 def find_free_capacity(
     node: Node, usage: UsageDocument | None = None
 ) -> tuple[LedgerView, Headroom, frozenset[int], int] | None:
-    """Return what is free now: ledger, machine, reserved ports, and the number of free ports. None when the node
-    accepts no work."""
-    row = find_onboarding(node)
+    """Return (ledger, headroom, reserved ports, number of free ports), or None if the node accepts no work."""
+    onboarding = find_onboarding(node)
     now = timezone.now()
-    if row is None or list_absence_reasons(node.pk, now) or list_draining_reasons(row.node):
+    if onboarding is None or list_absence_reasons(node.pk, now) or list_draining_reasons(onboarding.node):
         return None
     free = compute_free_capacity(
-        node, row, load_ledger_account(node, now), resolve_machine_usage(node, usage)
+        node, onboarding, load_ledger_account(node, now), resolve_machine_usage(node, usage)
     )
     held = frozenset(PortAllocator(node).list_held_ports())
     return free.view, free.headroom, held, resolve_port_ranges(node, own=True).drawn.count_free(held)
@@ -139,10 +137,11 @@ def find_free_capacity(
 
 @read_once
 def find_onboarding(node: Node) -> Onboarding | None:
-    """Return what the node offers, with its present name and drain in `node`; None when it is not onboarded."""
+    """Return the node's Onboarding row with its current name and drain state, or None if it is not onboarded."""
     rows = Onboarding.objects.select_related("node").filter(node=node)
-    # The offer itself comes with all its columns; `defer` would name all others of the node.
-    return rows.only(*(column.name for column in Onboarding._meta.concrete_fields), *DRAIN_COLUMNS).first()
+    # Load all Onboarding columns, but only DRAIN_COLUMNS of the node.
+    onboarding_columns = [column.name for column in Onboarding._meta.concrete_fields]
+    return rows.only(*onboarding_columns, *DRAIN_COLUMNS).first()
 
 
 def list_draining_reasons(node: Node) -> tuple[Reason, ...]:
@@ -174,8 +173,8 @@ def commit(
 ) -> dict[str, LedgerGrant]:
     """Commit all `items` until `expires_at`, or commit none and raise Refusal with every reason.
 
-    When sent again with the same allocation ids, return the earlier grants and renew their expiry. What the owner's
-    `predecessors` hold on the node counts as free; `allocate` then refuses until they have released it.
+    A repeated call with the same allocation ids returns the earlier grants and renews their expiry. Capacity held by
+    the owner's `predecessors` counts as free; `allocate_reservation` refuses until they have released it.
     """
     duplicates = rules.list_duplicate_item_errors(items)
     if duplicates:
@@ -183,122 +182,139 @@ def commit(
     measured = resolve_machine_usage(node, usage)
     now = timezone.now()
     with transaction.atomic():
-        row = lock_ledger(node)
-        # The lock keeps other lines from appearing, so one look at them serves all that follows.
-        names = [item.allocation_id for item in items]
-        lines = list(Reservation.objects.filter(Q(node=node) | Q(allocation_id__in=names)))
-        if any(has_expired(line, now) for line in lines):
+        onboarding = lock_ledger(node)
+        # No reservation can be added to this node while the lock is held, so one query is enough.
+        allocation_ids = [item.allocation_id for item in items]
+        reservations = list(Reservation.objects.filter(Q(node=node) | Q(allocation_id__in=allocation_ids)))
+        if any(has_expired(reservation, now) for reservation in reservations):
             _drop_expired(Reservation.objects.filter(node=node), now)
-        is_repeat = not {line.allocation_id for line in lines}.isdisjoint(names)
-        granted = _renew_existing_grants(node, deployment_id, items, expires_at) if is_repeat else {}
+        granted: dict[str, LedgerGrant] = {}
+        reserved_ids = {reservation.allocation_id for reservation in reservations}
+        if reserved_ids.intersection(allocation_ids):
+            granted = _renew_existing_grants(node, deployment_id, items, expires_at)
         new_items = [item for item in items if item.allocation_id not in granted]
         if new_items:
-            if unavailable_reasons := list_absence_reasons(node.pk, now) + list_draining_reasons(row.node):
+            if unavailable_reasons := list_absence_reasons(node.pk, now) + list_draining_reasons(
+                onboarding.node
+            ):
                 raise ShortageError(unavailable_reasons)
-            node_lines = [line for line in lines if line.node_id == node.pk]
+            node_reservations = [
+                reservation for reservation in reservations if reservation.node_id == node.pk
+            ]
             claimant = Claimant(LedgerHolder(owner.pk, deployment_id), predecessors)
-            account = _prepare_commit_account(claimant.holder, node, node_lines, now)
+            account = _prepare_commit_account(claimant.holder, node, node_reservations, now)
             pending = PendingCommit(node, owner, account, claimant, new_items)
-            granted |= write_reservations(pending, row, measured, node_lines, expires_at)
+            granted |= write_reservations(pending, onboarding, measured, node_reservations, expires_at)
         publish_live_update(f"node.{node.pk}")
     return granted
 
 
 def _prepare_commit_account(
-    holder: LedgerHolder, node: Node, lines: Sequence[Reservation], now: datetime
+    holder: LedgerHolder, node: Node, reservations: Sequence[Reservation], now: datetime
 ) -> LedgerAccount:
-    """Return the account of the node's `lines` for a commit of `holder`, and settle who waits for it."""
+    """Return the account for a commit by `holder`. If it is restarting, its successors stop waiting for it."""
     successor_pks = [
-        line.pk
-        for line in lines
-        if line.owner_id == holder.owner_id and holder.deployment_id in line.predecessors
+        reservation.pk
+        for reservation in reservations
+        if reservation.owner_id == holder.owner_id and holder.deployment_id in reservation.predecessors
     ]
     if not successor_pks:
-        return build_ledger_account(lines, now)
-    # These locks keep its successors from starting during the decision.
+        return build_ledger_account(reservations, now)
+    # `allocate_reservation` does not take the ledger lock. Lock the successors' rows so that none starts during this
+    # commit, and reload the account in case one just did.
     successors = list(Reservation.objects.filter(pk__in=successor_pks).order_by("pk").select_for_update())
     account = load_ledger_account(node, now)
     if holder not in account.entries:
-        # It has ended and starts again. Its former room belongs to its successors now.
-        for line in successors:
-            line.predecessors.remove(holder.deployment_id)
+        # The holder has ended and is starting again. Its former capacity now belongs to its successors.
+        for reservation in successors:
+            reservation.predecessors.remove(holder.deployment_id)
         Reservation.objects.bulk_update(successors, ["predecessors"])
     return account
 
 
 def allocate_reservations(allocation_ids: Collection[str], now: datetime) -> dict[str, Refusal]:
-    """Call `allocate` for each, and return the refusals. The usual case costs one query."""
-    lines = Reservation.objects.filter(allocation_id__in=allocation_ids, state=State.COMMITTED)
-    plain = lines.filter(expires_at__gt=now, predecessors=[], lenders=[])
+    """Allocate several reservations, and return the refusals by allocation id. Usually takes one query."""
+    if not allocation_ids:
+        return {}
+    committed = Reservation.objects.filter(allocation_id__in=allocation_ids, state=State.COMMITTED)
+    ready = committed.filter(expires_at__gt=now, predecessors=[], lenders=[])
+    allocated_count = ready.update(**ALLOCATED)
+    if allocated_count >= len(allocation_ids):
+        return {}
+    # The count does not show which ones were skipped. Allocating is idempotent, so try each of them.
     refusals = {}
-    for key in allocation_ids if allocation_ids and plain.update(**ALLOCATED) < len(allocation_ids) else ():
+    for allocation_id in allocation_ids:
         try:
-            allocate_reservation(key, now=now)
+            allocate_reservation(allocation_id, now=now)
         except Refusal as refusal:
-            refusals[key] = refusal
+            refusals[allocation_id] = refusal
     return refusals
 
 
 def allocate_reservation(allocation_id: str, *, now: datetime | None = None) -> None:
-    """Turn a commit into an allocation, which does not expire. Do nothing when it is one already.
+    """Mark a committed reservation as allocated, so that it no longer expires. Idempotent.
 
-    Refuse while its room is borrowed. The caller, who knows the node, tells its open pages.
+    Raise Refusal if it has expired or a lender still holds its capacity. The caller publishes the node's live
+    update.
     """
     now = now or timezone.now()
-    line = Reservation.objects.filter(allocation_id=allocation_id)
+    rows = Reservation.objects.filter(allocation_id=allocation_id)
     with transaction.atomic():
-        locked = line.select_for_update().first()
-        if locked is None or has_expired(locked, now):
-            reason = "its commit has expired" if locked else "nothing is committed for it"
+        # The row lock keeps the sweep from deleting the reservation between the checks and the update.
+        reservation = rows.select_for_update().first()
+        if reservation is None or has_expired(reservation, now):
+            reason = "its commit has expired" if reservation else "nothing is committed for it"
             raise Refusal(
                 "allocation_not_committed",
                 f"allocation not committed: {allocation_id}: {reason}",
                 status=409,
                 hint="commit it again",
             )
-        if lenders := _list_active_lenders(locked, now):
+        if lenders := _list_active_lenders(reservation, now):
             raise Refusal(
                 "room_borrowed",
                 f"{allocation_id} cannot start: {', '.join(lenders)} still holds its room",
                 status=409,
                 hint="start it when what it replaces has ended",
             )
-        line.update(**ALLOCATED)
+        rows.update(**ALLOCATED)
 
 
-def _list_active_lenders(line: Reservation, now: datetime) -> list[str]:
-    """Return the deployments and the instances that still hold the room of a line, as people know them."""
-    if not line.predecessors and not line.lenders:
+def _list_active_lenders(reservation: Reservation, now: datetime) -> list[str]:
+    """Return the display names of the deployments and instances that still hold a reservation's capacity."""
+    if not reservation.predecessors and not reservation.lenders:
         return []
-    lent = Q(deployment_id__in=line.predecessors) | Q(pk__in=line.lenders)
-    held = Reservation.objects.filter(lent, node=line.node_id, owner=line.owner_id).exclude(
+    lent = Q(deployment_id__in=reservation.predecessors) | Q(pk__in=reservation.lenders)
+    held = Reservation.objects.filter(lent, node=reservation.node_id, owner=reservation.owner_id).exclude(
         expires_at__lte=now
     )
-    return sorted(
-        {
-            key.partition("_")[2] or key if deployment == line.deployment_id else deployment[:8]
-            for deployment, key in held.values_list("deployment_id", "allocation_id")
-        }
-    )
+    labels = set()
+    for deployment_id, allocation_id in held.values_list("deployment_id", "allocation_id"):
+        if deployment_id == reservation.deployment_id:
+            _, _, instance_name = allocation_id.partition("_")
+            labels.add(instance_name or allocation_id)
+        else:
+            labels.add(deployment_id[:8])
+    return sorted(labels)
 
 
 def list_lender_allocation_ids(allocation_ids: Iterable[str]) -> list[str]:
-    """Return the allocations of their own deployment in whose room these still wait."""
+    """Return the allocations of the same deployment whose capacity these allocations are waiting for."""
     lender_lists = Reservation.objects.filter(allocation_id__in=allocation_ids).values_list(
         "lenders", flat=True
     )
-    lines = Reservation.objects.filter(pk__in={pk for lenders in lender_lists for pk in lenders})
-    return list(lines.values_list("allocation_id", flat=True))
+    reservations = Reservation.objects.filter(pk__in={pk for lenders in lender_lists for pk in lenders})
+    return list(reservations.values_list("allocation_id", flat=True))
 
 
 def clear_reservation_expiry(allocation_ids: Iterable[str]) -> None:
     """Let commits that have not expired last until they are released."""
-    lines = Reservation.objects.filter(allocation_id__in=allocation_ids, expires_at__gt=timezone.now())
-    lines.update(expires_at=None)
+    reservations = Reservation.objects.filter(allocation_id__in=allocation_ids, expires_at__gt=timezone.now())
+    reservations.update(expires_at=None)
 
 
 def release_reservations(allocation_ids: Iterable[str]) -> None:
-    """Delete the lines and ports of these allocations, if they have any. A port with an heir passes to it."""
+    """Delete the allocations' resource and port reservations. A port passes to the next allocation waiting for it."""
     ids = list(allocation_ids)
     with transaction.atomic():
         _delete_reservations(Reservation.objects.filter(allocation_id__in=ids), ids)
@@ -314,34 +330,37 @@ def lock_ledger(node: Node) -> Onboarding:
     """Take the ledger's lock until the transaction ends; `Refusal` when the node is not onboarded."""
     if not Onboarding.objects.filter(node=node).update(generation=F("generation") + 1):
         raise rules.build_not_onboarded_refusal()
-    row = find_onboarding(node)
-    assert row is not None
-    return row
+    onboarding = find_onboarding(node)
+    assert onboarding is not None
+    return onboarding
 
 
 def lock_all_ledgers() -> None:
-    """Lock the ledgers of all nodes, in the order in which a commit on several of them does."""
+    """Lock all ledgers in node id order. A multi-node commit uses the same order, which prevents deadlocks."""
     list(Onboarding.objects.select_for_update(no_key=True).order_by("node_id").values_list("pk", flat=True))
 
 
-def _drop_expired(lines: Any, now: datetime) -> int:
-    return _delete_reservations(lines.filter(state=State.COMMITTED, expires_at__lte=now))
+def _drop_expired(reservations: Any, now: datetime) -> int:
+    return _delete_reservations(reservations.filter(state=State.COMMITTED, expires_at__lte=now))
 
 
-def _delete_reservations(lines: Any, port_holders: Sequence[str] = ()) -> int:
-    # Rows are locked in the same order everywhere, so that two transactions never wait for each other.
-    locked_rows = list(lines.order_by("pk").select_for_update().values_list("pk", "allocation_id", "node_id"))
-    names = {*port_holders, *(name for _, name, _ in locked_rows)}
-    if names and PortReservation.objects.filter(allocation_id__in=names).delete()[0]:
-        transfer_ports_to_heirs({node_id for _, _, node_id in locked_rows})
+def _delete_reservations(reservations: Any, port_holders: Sequence[str] = ()) -> int:
+    # Lock in primary key order, as everywhere else, to prevent deadlocks.
+    locked_rows = list(
+        reservations.order_by("pk").select_for_update().values_list("pk", "allocation_id", "node_id")
+    )
+    allocation_ids = [allocation_id for _, allocation_id, _ in locked_rows]
+    node_ids = {node_id for _, _, node_id in locked_rows}
+    if port_holder_ids := {*port_holders, *allocation_ids}:
+        deleted_port_count, _ = PortReservation.objects.filter(allocation_id__in=port_holder_ids).delete()
+        if deleted_port_count:
+            transfer_ports_to_heirs(node_ids)
     if locked_rows:
         invalidate_cached_reads()
         Reservation.objects.filter(pk__in=[pk for pk, _, _ in locked_rows]).delete()
-        # The data that these allocations wrote to volumes now counts in the ledger by itself.
-        settle_volume_charges(
-            (name for _, name, _ in locked_rows), {node_id for _, _, node_id in locked_rows}
-        )
-        for node_id in {node_id for _, _, node_id in locked_rows}:
+        # The reservations covered the data written to volumes. From now on the ledger counts it separately.
+        settle_volume_charges(allocation_ids, node_ids)
+        for node_id in node_ids:
             publish_live_update(f"node.{node_id}")
             capacity_freed.send(sender=None, node_id=node_id)
     return len(locked_rows)
@@ -350,24 +369,29 @@ def _delete_reservations(lines: Any, port_holders: Sequence[str] = ()) -> int:
 def _renew_existing_grants(
     node: Node, deployment_id: str, items: Sequence[LedgerItem], expires_at: datetime
 ) -> dict[str, LedgerGrant]:
-    wanted = {item.allocation_id: item for item in items}
+    items_by_id = {item.allocation_id: item for item in items}
     granted = {}
-    for line in Reservation.objects.filter(allocation_id__in=wanted).order_by("pk").select_for_update():
-        item, amount = wanted[line.allocation_id], read_row_resources(line)
-        held = PortReservation.objects.filter(node=node, allocation_id=line.allocation_id).order_by("pk")
+    for reservation in (
+        Reservation.objects.filter(allocation_id__in=items_by_id).order_by("pk").select_for_update()
+    ):
+        item = items_by_id[reservation.allocation_id]
+        amount = read_row_resources(reservation)
+        held = PortReservation.objects.filter(node=node, allocation_id=reservation.allocation_id).order_by(
+            "pk"
+        )
         ports = list(held.values_list("port", flat=True))
-        ours = line.node_id == node.pk and line.deployment_id == deployment_id
-        if not ours or not rules.is_same_demand(amount, ports, item):
+        is_same_holder = reservation.node_id == node.pk and reservation.deployment_id == deployment_id
+        if not is_same_holder or not rules.is_same_demand(amount, ports, item):
             raise Refusal(
                 "already_committed",
-                f"allocation {line.allocation_id} is already {line.state} with other resources or ports, "
+                f"allocation {reservation.allocation_id} is already {reservation.state} with other resources or ports, "
                 "or on another node",
                 status=409,
                 hint="release it first",
             )
-        granted[line.allocation_id] = LedgerGrant(amount, ports)
-        if line.expires_at is not None:
-            Reservation.objects.filter(pk=line.pk).update(expires_at=expires_at)
+        granted[reservation.allocation_id] = LedgerGrant(amount, ports)
+        if reservation.expires_at is not None:
+            Reservation.objects.filter(pk=reservation.pk).update(expires_at=expires_at)
     return granted
 
 

@@ -1,4 +1,7 @@
-"""A node's ports as rows. An allocation reserves all that it needs or none, and only it releases them."""
+"""Port reservations in the database. An allocation reserves all the ports it needs, or none.
+
+Each port has one holder. Further reservations of it have `heir` set, and are next in line when it is released.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ from node.outside import OUTSIDE
 from node.selectors import ports_visible_to
 from node.workers.rules import is_local_node
 
-DEPLOYMENT_SHOWN = 8  # the letters of a deployment's id that people see
+SHORT_ID_LENGTH = 8  # characters of a deployment id shown to users
 
 
 def get_default_port_range() -> PortRange:
@@ -54,16 +57,18 @@ def transfer_ports_to_heirs(node_ids: Collection[UUID]) -> None:
     """Give each port that has heirs to the allocation that may start first: the one with the fewest predecessors."""
     for node_id, ports in _list_ports_with_heirs(node_ids).items():
         rows = list(PortReservation.objects.filter(node_id=node_id, port__in=ports).order_by("pk"))
-        lines = Reservation.objects.filter(allocation_id__in={row.allocation_id for row in rows})
+        reservations = Reservation.objects.filter(allocation_id__in={row.allocation_id for row in rows})
         predecessor_counts = {
-            name: len(ids) for name, ids in lines.values_list("allocation_id", "predecessors")
+            name: len(ids) for name, ids in reservations.values_list("allocation_id", "predecessors")
         }
-        first: dict[int, PortReservation] = {}
+        next_holders: dict[int, PortReservation] = {}
         for row in sorted(rows, key=lambda row: predecessor_counts.get(row.allocation_id, 0)):
-            first.setdefault(row.port, row)
-        if due := {row.port: row.pk for row in first.values() if row.heir}:
-            PortReservation.objects.filter(node_id=node_id, port__in=due, heir=False).update(heir=True)
-            PortReservation.objects.filter(pk__in=due.values()).update(heir=False)
+            next_holders.setdefault(row.port, row)
+        promotions = {row.port: row.pk for row in next_holders.values() if row.heir}
+        if promotions:
+            # Demote the current holders first: the unique constraint allows only one holder per port.
+            PortReservation.objects.filter(node_id=node_id, port__in=promotions, heir=False).update(heir=True)
+            PortReservation.objects.filter(pk__in=promotions.values()).update(heir=False)
 
 
 def _list_ports_with_heirs(node_ids: Collection[UUID]) -> dict[UUID, set[int]]:
@@ -76,12 +81,14 @@ def _list_ports_with_heirs(node_ids: Collection[UUID]) -> dict[UUID, set[int]]:
 
 
 class PortAllocator:
-    """Reserves ports of `node` for allocations: of its own site's people (`own`), or of other sites.
+    """Reserves ports on `node`, from the range for this site's users (`own`) or that for other sites.
 
-    The database's unique constraint decides: when two transactions draw the same port, one is refused and reserves
-    none. `asker` is who reads the refusals: they name what holds a port only as far as this person may see it.
-    `apart`: allocations that never run beside those of this allocator, or share ports with them. Their ports count
-    as free, and are reserved as an heir; `transfer_ports_to_heirs` then settles who holds them.
+    A unique constraint resolves races: if two transactions pick the same port, one is refused and reserves nothing.
+    Refusals name a port's holder only if `asker` may see it.
+
+    `non_concurrent` has the allocations that never run at the same time as the new ones, or that share ports with
+    them. Their ports count as free and are reserved with `heir` set; `transfer_ports_to_heirs` then picks the
+    holder.
     """
 
     def __init__(
@@ -92,18 +99,20 @@ class PortAllocator:
         random: Random | None = None,
         own: bool = False,
         asker: Identity | None = None,
-        apart: frozenset[str] = frozenset(),
+        non_concurrent: frozenset[str] = frozenset(),
     ) -> None:
         self.node = node
         self.ranges = PortRanges(allowed, allowed) if allowed else resolve_port_ranges(node, own=own)
         self.random = random or SystemRandom()
-        self._own, self._asker, self._apart = own, asker, apart
+        self._own = own
+        self._asker = asker
+        self._non_concurrent = non_concurrent
 
     def allocate_ports(self, allocation_id: str, ports: Sequence[int]) -> None:
         """Reserve all of `ports` for the allocation, or reserve none and raise Refusal with every reason."""
         if not ports:
             return
-        held = self._load_held_ports()
+        held = self.list_held_ports()
         reasons = list_static_port_conflicts(
             ports,
             allocation_id=allocation_id,
@@ -124,11 +133,10 @@ class PortAllocator:
     def allocate_random(
         self, allocation_id: str, num_ports: int, names: Sequence[str] = (), former: Sequence[int] = ()
     ) -> list[int]:
-        """Reserve `num_ports` more ports for the allocation, and return them. Each of `names` leads to the same port
-        each time, if it is free and there is no `former` number for it."""
+        """Reserve and return `num_ports` more ports. See `choose_dynamic_ports` for `names` and `former`."""
         ports = choose_dynamic_ports(
             num_ports,
-            held=self._load_held_ports(),
+            held=self.list_held_ports(),
             busy=self.is_port_busy,
             allowed=self.ranges.drawn,
             random=self.random,
@@ -140,7 +148,7 @@ class PortAllocator:
         return ports
 
     def allocated(self, ports: Iterable[int]) -> bool:
-        """Say whether any of `ports` is reserved."""
+        """Return whether any of `ports` is reserved."""
         return PortReservation.objects.filter(node=self.node, port__in=list(ports)).exists()
 
     def get_allocation(self, allocation_id: str) -> list[int]:
@@ -152,8 +160,8 @@ class PortAllocator:
         return ports
 
     def ports_available(self, num_ports: int) -> bool:
-        """Say whether at least `num_ports` ports of the range are free."""
-        return self.ranges.drawn.count_free(self._load_held_ports()) >= num_ports
+        """Return whether at least `num_ports` ports of the range are free."""
+        return self.ranges.drawn.count_free(self.list_held_ports()) >= num_ports
 
     def release(self, allocation_id: str) -> None:
         """Release the ports of the allocation, if it has any."""
@@ -161,36 +169,38 @@ class PortAllocator:
 
     def list_held_ports(self) -> dict[int, str]:
         """Return which allocation holds which port."""
-        return self._load_held_ports()
-
-    def _load_held_ports(self) -> dict[int, str]:
+        # Holders are sorted last, so that they overwrite heirs in the result.
         rows = PortReservation.objects.filter(node=self.node).order_by("-heir")
         return {
-            port: name for port, name in rows.values_list("port", "allocation_id") if name not in self._apart
+            port: name
+            for port, name in rows.values_list("port", "allocation_id")
+            if name not in self._non_concurrent
         }
 
     @cached_property
     def _inherited_ports(self) -> frozenset[int]:
-        rows = PortReservation.objects.filter(node=self.node, allocation_id__in=self._apart)
+        rows = PortReservation.objects.filter(node=self.node, allocation_id__in=self._non_concurrent)
         return frozenset(rows.values_list("port", flat=True))
 
     def is_port_busy(self, port: int) -> bool:
-        """Say whether a site on this machine needs the port, or another program listens on it. For another machine this
-        process cannot know it; there the start of the allocation shows it."""
-        return (
-            is_local_node(self.node.pk)
-            and port not in self._inherited_ports
-            and (port in self._site_ports or (OUTSIDE.probe is not None and OUTSIDE.probe.is_port_busy(port)))
-        )
+        """Return whether a site on this machine needs the port, or another program listens on it."""
+        if not is_local_node(self.node.pk):
+            return False  # cannot be probed from here; a conflict shows when the allocation starts
+        if port in self._inherited_ports:
+            return False
+        if port in self._site_ports:
+            return True
+        return OUTSIDE.probe is not None and OUTSIDE.probe.is_port_busy(port)
 
     @cached_property
     def _site_ports(self) -> Mapping[int, str]:
         """The ports that this site and its neighbours on the machine need, also while these do not run."""
         local_hosts = [*LOOPBACK, *filter(None, [str(self.node.hardware.get("address") or "")])]
-        near = Peer.objects.filter(reduce(or_, (Q(used_address__contains=host) for host in local_hosts)))
+        has_local_address = reduce(or_, (Q(used_address__contains=host) for host in local_hosts))
+        local_peers = Peer.objects.filter(has_local_address)
         neighbour_ports = {
             port: f"the site {name}"
-            for name, address in near.values_list("name", "used_address")
+            for name, address in local_peers.values_list("name", "used_address")
             if (port := extract_local_port(address, local_hosts))
         }
         return neighbour_ports | (OUTSIDE.site_ports() if OUTSIDE.site_ports is not None else {})
@@ -205,16 +215,14 @@ class PortAllocator:
             if not ports_visible_to(asker).filter(pk=row.pk).exists():
                 return ""
             deployment, _, name = to_public_allocation_id(row.allocation_id).partition("_")
-            return f"allocation {name} of deployment {deployment[:DEPLOYMENT_SHOWN]}" if name else "a bid"
+            return f"allocation {name} of deployment {deployment[:SHORT_ID_LENGTH]}" if name else "a bid"
         if not self._own or not is_local_node(self.node.pk):
             return ""
         if port in self._site_ports:
             return self._site_ports[port]
-        return (
-            OUTSIDE.port_holder(port, can_see_all_deployments(asker))
-            if OUTSIDE.port_holder is not None
-            else ""
-        )
+        if OUTSIDE.port_holder is None:
+            return ""
+        return OUTSIDE.port_holder(port, can_see_all_deployments(asker))
 
     def _insert_reservations(self, allocation_id: str, ports: Sequence[int]) -> None:
         rows = [
@@ -224,6 +232,7 @@ class PortAllocator:
             for port in ports
         ]
         try:
+            # The savepoint keeps the caller's transaction usable after an IntegrityError.
             with transaction.atomic():
                 PortReservation.objects.bulk_create(rows)
         except IntegrityError:

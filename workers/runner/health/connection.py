@@ -34,7 +34,7 @@ class NoBridgeError(ForeignAddressError):
 
 
 def is_bridge(name: str) -> bool:
-    """Say whether a link is a bridge. The kernel answers, because /sys may show another network namespace."""
+    """Return whether an interface is a bridge. Uses an ioctl, because /sys may show another network namespace."""
     driver_info = array.array("B", struct.pack("I", ETHTOOL_GDRVINFO).ljust(DRVINFO_BYTES, b"\0"))
     request = struct.pack("16sP16x", name.encode(), driver_info.buffer_info()[0])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ioctl_socket:
@@ -53,10 +53,10 @@ def require_local_bridge(address: str) -> str:
     reports.
     """
     try:
-        wanted = ipaddress.IPv4Address(address)
+        ip = ipaddress.IPv4Address(address)
     except ValueError:
         raise ForeignAddressError("the allocation has no address of its own") from None
-    if wanted.is_loopback or wanted.is_multicast or wanted.is_unspecified or wanted.is_link_local:
+    if ip.is_loopback or ip.is_multicast or ip.is_unspecified or ip.is_link_local:
         raise ForeignAddressError(f"{address} cannot be the address of an allocation")
     bridge = ""
     for name, entries in psutil.net_if_addrs().items():
@@ -66,7 +66,7 @@ def require_local_bridge(address: str) -> str:
             if entry.address == address:
                 raise ForeignAddressError(f"{address} is this machine's own address")
             network = ipaddress.IPv4Network(f"{entry.address}/{entry.netmask}", strict=False)
-            if wanted in network and is_bridge(name):
+            if ip in network and is_bridge(name):
                 bridge = name
     if not bridge:
         raise NoBridgeError(f"{address} is on no bridge of this machine")
@@ -85,12 +85,12 @@ def find_execution_bridge(executor: Networking, address: str) -> str | None:
 
 def open_bridge_socket(bridge: str) -> socket.socket:
     """Return a socket that is bound to a bridge, so that no route can lead its connection to another machine."""
-    link = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+    sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     with suppress(PermissionError):
-        link.setsockopt(
+        sock.setsockopt(
             socket.SOL_SOCKET, getattr(socket, "SO_BINDTODEVICE", SO_BINDTODEVICE), bridge.encode()
         )
-    return link
+    return sock
 
 
 def connect_to_execution(
@@ -100,34 +100,34 @@ def connect_to_execution(
     bridge = find_execution_bridge(executor, address)
     if bridge is None:
         return executor.open_tunnel(execution_id, address, port, timeout_s)
-    link = open_bridge_socket(bridge)
+    sock = open_bridge_socket(bridge)
     try:
-        link.settimeout(timeout_s)
-        link.connect((address, port))
+        sock.settimeout(timeout_s)
+        sock.connect((address, port))
     except BaseException:
-        link.close()
+        sock.close()
         raise
-    return link
+    return sock
 
 
 class BoundedStream(io.RawIOBase):
     """A connected socket as a stream. It ends after `max_bytes`, and raises TimeoutError after the deadline."""
 
-    def __init__(self, link: socket.socket, *, deadline: float, max_bytes: int) -> None:
-        self._socket = link
+    def __init__(self, sock: socket.socket, *, deadline: float, max_bytes: int) -> None:
+        self._socket = sock
         self._deadline = deadline
-        self._left = max_bytes
+        self._remaining_bytes = max_bytes
 
     @property
     def is_exhausted(self) -> bool:
         """Whether `max_bytes` have been read."""
-        return self._left <= 0
+        return self._remaining_bytes <= 0
 
     def _apply_deadline(self) -> None:
-        left = self._deadline - time.monotonic()
-        if left <= 0:
+        remaining_s = self._deadline - time.monotonic()
+        if remaining_s <= 0:
             raise TimeoutError
-        self._socket.settimeout(left)
+        self._socket.settimeout(remaining_s)
 
     def send(self, data: bytes) -> None:
         self._apply_deadline()
@@ -138,12 +138,12 @@ class BoundedStream(io.RawIOBase):
 
     def readinto(self, buffer: Any) -> int:
         """Read the available bytes, within the remaining time and number of bytes."""
-        if self._left <= 0:
+        if self._remaining_bytes <= 0:
             return 0
         self._apply_deadline()
-        view = memoryview(buffer)[: self._left]
+        view = memoryview(buffer)[: self._remaining_bytes]
         count = self._socket.recv_into(view)
-        self._left -= count
+        self._remaining_bytes -= count
         return count
 
     def makefile(self, mode: str) -> io.BufferedReader:

@@ -1,4 +1,4 @@
-"""Explains a refused connection: many servers listen only on the loopback of their container unless told otherwise."""
+"""Explains a refused connection: by default, many servers listen only on their container's loopback address."""
 
 from __future__ import annotations
 
@@ -31,21 +31,27 @@ def find_loopback_only_address(tables: str, port: int) -> str:
 
 
 def _parse_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
-    words = (int(text[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(text), 8))
+    words = (
+        int(text[offset : offset + 8], 16).to_bytes(4, sys.byteorder) for offset in range(0, len(text), 8)
+    )
     address = ipaddress.ip_address(b"".join(words))
-    return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address
+    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
+        return address.ipv4_mapped
+    return address
 
 
 def describe_loopback_listener(executor: Executor, execution_id: str, port: int) -> str:
-    """Return the words for a port that listens only on its loopback; empty if it does not, or if nobody can tell."""
+    """Return a hint if the port is known to listen only on a loopback address, else an empty string."""
     tables = _read_socket_tables(executor, execution_id, int(time.monotonic() / CACHE_S))  # type: ignore[arg-type]
     address = find_loopback_only_address(tables, port)
-    return address and f"listens only on {address} inside its container; let the program listen on 0.0.0.0"
+    if not address:
+        return ""
+    return f"listens only on {address} inside its container; let the program listen on 0.0.0.0"
 
 
 @lru_cache(maxsize=64)
 def _read_socket_tables(executor: Executor, execution_id: str, period: int) -> str:
-    """Return the TCP sockets of a container. A new `period` reads them again."""
+    """Return a container's TCP socket tables. `period` is only a cache key, which makes entries expire."""
     with suppress(ExecutorError, CommandTimeoutError):
         execution = executor.inspect(execution_id)
         if not execution.pid:
@@ -53,18 +59,19 @@ def _read_socket_tables(executor: Executor, execution_id: str, period: int) -> s
         if tables := _read_tables_from_host(execution):
             return tables
         command = ["cat", *(f"/proc/net/{name}" for name in TABLES)]
-        _, printed = executor.run_inside(
+        _, output = executor.run_inside(
             execution_id, command, timeout_s=READ_TIMEOUT_S, max_bytes=TABLE_BYTES
         )
-        return printed.decode("latin-1")
+        return output.decode("latin-1")
     return ""
 
 
 def _read_tables_from_host(execution: Execution) -> str:
     """Read the tables in this machine's /proc, which needs no program in the image."""
-    folder, tables = Path(f"/proc/{execution.pid}/net"), ""
+    folder = Path(f"/proc/{execution.pid}/net")
+    tables = ""
     with suppress(OSError):
-        # The number means another process if the site runs in a container, or the engine in a virtual machine.
+        # The PID refers to another process if the site runs in a container, or the engine in a virtual machine.
         if f"-- {execution.priv_addr}\n" in (folder / "fib_trie").read_text(encoding="ascii"):
             for name in TABLES:
                 with (folder / name).open(encoding="ascii") as table:

@@ -38,7 +38,7 @@ from workers.runner.health.checks import HealthCheckResult, HealthCheckTarget, r
 from workers.runtime.threads import Work, run_in_thread
 
 logger = logging.getLogger(__name__)
-Key = tuple[str, int]
+AttemptKey = tuple[str, int]  # allocation id and attempt number
 
 
 class HealthWakeup:
@@ -46,11 +46,11 @@ class HealthWakeup:
 
     def __init__(self) -> None:
         self.event = threading.Event()
-        self.news = True
+        self.needs_reload = True
 
     def request_reload(self) -> None:
         """Make the runner read the rows again at once."""
-        self.news = True
+        self.needs_reload = True
         self.event.set()
 
 
@@ -62,79 +62,81 @@ class WatchedAttempt:
     """One attempt of an allocation with a health check. While `busy`, only the thread that checks it may change it."""
 
     row: MonitoredAttempt
-    asked: HealthCheckTarget
-    plan: health.HealthCheckPolicy
+    target: HealthCheckTarget
+    policy: health.HealthCheckPolicy
     health: health.HealthProgress
     due_at: float
     busy: bool = False
     address: str = ""
     address_until: float = 0.0
     good: bool | None = None
-    noted: tuple[str, int, bool | None] | None = None
-    noted_at: float = 0.0
-    covers: SecretMasks = SecretMasks()
+    stored_state: tuple[str, int, bool | None] | None = None
+    stored_at: float = 0.0
+    masks: SecretMasks = SecretMasks()
 
 
 class HealthCheckRunner:
-    """Checks the allocations on one node. `begin` gives a check its thread, and `clock` must be monotonic."""
+    """Checks the allocations on one node. `spawn` runs a check in a thread; `clock` must be monotonic."""
 
     def __init__(
         self,
         node_id: UUID,
         node_executors: Mapping[str, Executor],
         *,
-        begin: Callable[[str, Work], None] = run_in_thread,
-        alarm: HealthWakeup = HEALTH_WAKEUP,
+        spawn: Callable[[str, Work], None] = run_in_thread,
+        wakeup: HealthWakeup = HEALTH_WAKEUP,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._alarm = alarm
+        self._wakeup = wakeup
         self._node_id = node_id
         self._executors = node_executors
-        self._begin_check = begin
+        self._spawn = spawn
         self._clock = clock
-        self._watched: dict[Key, WatchedAttempt] = {}
-        self._rows_at = float("-inf")
+        self._watched: dict[AttemptKey, WatchedAttempt] = {}
+        self._reloaded_at = float("-inf")
 
     def run(self, stop: threading.Event) -> None:
-        """Make the checks that are due, until `stop`."""
+        """Run checks as they become due, until `stop` is set."""
         while not stop.is_set():
             try:
                 close_old_connections()
                 pause = self.dispatch_due_checks()
-            except Exception:  # without the database: the next turn reads the rows again before any check
+            except Exception:  # e.g. a database outage; the next iteration retries
                 logger.exception("health checks; trying again")
                 pause = NUMBERS.health_rows_s
-            self._alarm.event.wait(pause)
+            self._wakeup.event.wait(pause)
         close_old_connections()
 
     def dispatch_due_checks(self) -> float:
         """Hand the due checks to the threads, and return the seconds until the next one is due."""
         now = self._clock()
-        self._alarm.event.clear()
-        if self._alarm.news or now - self._rows_at >= self._get_reload_interval():
-            self._alarm.news = False
+        # Clear before reading any state, so that a wakeup during this call is not lost.
+        self._wakeup.event.clear()
+        if self._wakeup.needs_reload or now - self._reloaded_at >= self._get_reload_interval():
+            self._wakeup.needs_reload = False
             self._reload_rows(now)
-            self._rows_at = now
-        busy = Counter(watched.row.owner_id for watched in self._watched.values() if watched.busy)
-        following = self._rows_at + self._get_reload_interval()
+            self._reloaded_at = now
+        checks_by_owner = Counter(watched.row.owner_id for watched in self._watched.values() if watched.busy)
+        next_due_at = self._reloaded_at + self._get_reload_interval()
         for key, watched in sorted(self._watched.items(), key=lambda item: item[1].due_at):
             if watched.busy:
                 continue
             if watched.due_at > now:
-                following = min(following, watched.due_at)
+                next_due_at = min(next_due_at, watched.due_at)
                 break
-            if busy.total() >= NUMBERS.health_checks_at_once:
+            if checks_by_owner.total() >= NUMBERS.health_checks_at_once:
                 break  # the end of a check wakes the runner
-            if busy[watched.row.owner_id] >= NUMBERS.health_checks_of_owner_at_once:
+            if checks_by_owner[watched.row.owner_id] >= NUMBERS.health_checks_of_owner_at_once:
                 continue
+            # Set before spawning: a fast check may clear the flag before `_spawn` returns.
             watched.busy = True
             try:
-                self._begin_check("check", functools.partial(self._check_and_react, key, watched))
-            except RuntimeError:  # the machine has no thread left: the next turn tries again
+                self._spawn("check", functools.partial(self._check_and_react, key, watched))
+            except RuntimeError:  # out of threads; the next iteration retries
                 watched.busy = False
                 break
-            busy[watched.row.owner_id] += 1
-        return max(0.02, following - self._clock())
+            checks_by_owner[watched.row.owner_id] += 1
+        return max(0.02, next_due_at - self._clock())
 
     def _get_reload_interval(self) -> float:
         return NUMBERS.health_rows_s if self._watched else NUMBERS.health_rows_idle_s
@@ -143,28 +145,31 @@ class HealthCheckRunner:
         """Read the rows: begin to watch new attempts, and forget those that no longer run."""
         rows = {(row.allocation_id, row.attempt): row for row in list_monitored_attempts(self._node_id)}
         self._watched = {key: watched for key, watched in self._watched.items() if key in rows}
-        fresh = [key for key in rows if key not in self._watched]
-        if not fresh:
+        new_keys = [key for key in rows if key not in self._watched]
+        if not new_keys:
             return
-        names = [key[0] for key in fresh]
-        specs, covers = load_health_check_specs(names), load_masks_by_allocation(names)
-        for key in fresh:
-            if (spec := specs.get(key[0])) and rows[key].executor in self._executors:
-                self._watched[key] = self._start_watching(rows[key], spec, now)
-                self._watched[key].covers = covers.get(key[0], SecretMasks())
+        allocation_ids = [key[0] for key in new_keys]
+        specs = load_health_check_specs(allocation_ids)
+        masks = load_masks_by_allocation(allocation_ids)
+        for key in new_keys:
+            row = rows[key]
+            spec = specs.get(row.allocation_id)
+            if spec and row.executor in self._executors:
+                self._watched[key] = self._start_watching(row, spec, now)
+                self._watched[key].masks = masks.get(row.allocation_id, SecretMasks())
 
     def _start_watching(self, row: MonitoredAttempt, spec: HealthcheckSpec, now: float) -> WatchedAttempt:
-        plan = health.HealthCheckPolicy.from_spec(spec)
+        policy = health.HealthCheckPolicy.from_spec(spec)
         age = max(0.0, (timezone.now() - row.started_at).total_seconds()) if row.started_at else 0.0
-        initial = health.build_initial_health(plan, now - age, state=row.health, failures=row.failures)
-        due = health.compute_first_check_at(initial, plan, now=now, name=row.allocation_id)
+        initial = health.build_initial_health(policy, now - age, state=row.health, failures=row.failures)
+        due = health.compute_first_check_at(initial, policy, now=now, name=row.allocation_id)
         return WatchedAttempt(
-            row, HealthCheckTarget(row.execution_id, row.name, row.dns_name, spec), plan, initial, due
+            row, HealthCheckTarget(row.execution_id, row.name, row.dns_name, spec), policy, initial, due
         )
 
-    def _check_and_react(self, key: Key, watched: WatchedAttempt) -> None:
+    def _check_and_react(self, key: AttemptKey, watched: WatchedAttempt) -> None:
         """Check one allocation and handle the result. This runs in a thread of its own."""
-        began = self._clock()
+        started_at = self._clock()
         try:
             if self._watched.get(key) is not watched:
                 return
@@ -175,35 +180,38 @@ class HealthCheckRunner:
                 settings.DMS_HOME.root, watched.row.execution_id, checked_at
             ):
                 outcome = HealthCheckResult(None, "not checked: it is paused for a backup")
-            outcome = replace(outcome, text=watched.covers.mask_text(outcome.text))
+            outcome = replace(outcome, text=watched.masks.mask_text(outcome.text))
             now = self._clock()
-            before = watched.health
+            previous_health = watched.health
             if outcome.good is not None:
-                watched.health = health.apply_check_result(before, watched.plan, good=outcome.good, at=now)
+                watched.health = health.apply_check_result(
+                    previous_health, watched.policy, good=outcome.good, at=now
+                )
             watched.good = outcome.good
             still_running = self._record_result(watched, outcome, now)
             if (
                 still_running
-                and watched.plan.ends
+                and watched.policy.ends
                 and watched.health.state == HealthState.UNHEALTHY
                 and outcome.good is False
             ):
                 count = watched.health.failures
                 detail = f"{count} failure{'s' if count > 1 else ''} in a row; {outcome.text}"
                 executor.kill(watched.row.execution_id, Cause.UNHEALTHY, detail)
-            if watched.health.state != before.state:
+            if watched.health.state != previous_health.state:
                 deployment_advance(watched.row.deployment_id)
         except ExecutorError as error:
             logger.warning("ending unhealthy %s: %s; the next check tries again", key[0], error.detail)
         finally:
             watched.due_at = health.compute_next_check_at(
-                watched.health, watched.plan, started_at=began, finished_at=self._clock()
+                watched.health, watched.policy, started_at=started_at, finished_at=self._clock()
             )
+            # Clear `busy` only after `due_at` is set, or the scheduler would repeat the check immediately.
             watched.busy = False
-            self._alarm.event.set()
+            self._wakeup.event.set()
 
     def _run_check(self, watched: WatchedAttempt, executor: Executor) -> HealthCheckResult:
-        if watched.asked.spec.type != "command" and self._clock() >= watched.address_until:
+        if watched.target.spec.type != "command" and self._clock() >= watched.address_until:
             try:
                 execution = executor.inspect(watched.row.execution_id)
             except ExecutorError as error:
@@ -212,7 +220,9 @@ class HealthCheckRunner:
                 return HealthCheckResult(None, "not checked: the allocation does not run")
             watched.address = execution.priv_addr
             watched.address_until = self._clock() + NUMBERS.health_address_kept_s
-        outcome = run_health_check(watched.asked, executor, watched.address, timeout_s=watched.plan.timeout_s)
+        outcome = run_health_check(
+            watched.target, executor, watched.address, timeout_s=watched.policy.timeout_s
+        )
         if not outcome.good:
             watched.address_until = 0.0
         return outcome
@@ -224,7 +234,7 @@ class HealthCheckRunner:
         """
         state = (watched.health.state, watched.health.failures, watched.good)
         interval_s = NUMBERS.health_noted_s if watched.good else NUMBERS.health_noted_bad_s
-        if state == watched.noted and now - watched.noted_at < interval_s:
+        if state == watched.stored_state and now - watched.stored_at < interval_s:
             return True
         try:
             still_running = record_health_result(
@@ -235,5 +245,6 @@ class HealthCheckRunner:
                 "storing the health of %s: %s; the next check tries again", watched.row.name, error
             )
             return True
-        watched.noted, watched.noted_at = state, now
+        watched.stored_state = state
+        watched.stored_at = now
         return still_running

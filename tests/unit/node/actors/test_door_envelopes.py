@@ -235,16 +235,16 @@ def test_an_unknown_behavior_gets_a_signed_error_reply(here):
 
 
 def test_whatever_a_stranger_is_refused_counts_against_their_address(here):
-    patience = RefusalLimiter(per_s=0.0001, burst=6)
+    refusal_limiter = RefusalLimiter(per_s=0.0001, burst=6)
     stranger, friend = Sender(), Sender().trusted()
 
     def ask(envelope):
-        return receive(envelope, remote_addr="192.0.2.1", patience=patience)
+        return receive(envelope, remote_addr="192.0.2.1", refusal_limiter=refusal_limiter)
 
     good = friend.message(here.handle, "/test/echo", {"Text": "x"})
     assert content(ask(good)) == {"Text": "x"}
     assert content(ask(friend.message(here.handle, "/test/echo", {})))["status"] == 400
-    assert patience.count_remaining("192.0.2.1") == 6
+    assert refusal_limiter.count_remaining("192.0.2.1") == 6
     long_ago = time.time_ns() - 60 * NS
     refused = [
         stranger.message(here.handle, "/test/none", {}),
@@ -254,7 +254,7 @@ def test_whatever_a_stranger_is_refused_counts_against_their_address(here):
     ]
     for count, envelope in enumerate(refused, 1):
         assert "urn:dms:problem" in content(ask(envelope))["type"]
-        assert int(patience.count_remaining("192.0.2.1") + 0.5) == 6 - count
+        assert int(refusal_limiter.count_remaining("192.0.2.1") + 0.5) == 6 - count
     for _ in range(2):
         with pytest.raises(Refusal):
             ask(replace(good, signature=b""))

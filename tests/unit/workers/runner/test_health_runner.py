@@ -62,7 +62,7 @@ class Bench:
         self.now = 1000.0
         self.engine = Engine()
         self.hands = Held()
-        self.alarm = HealthWakeup()
+        self.wakeup = HealthWakeup()
         self.node = world.make_node(
             cpu_centicores=100_000, ram_bytes=900 * world.GIB, disk_bytes=9000 * world.GIB
         )
@@ -81,7 +81,7 @@ class Bench:
         """Begin anew, as a restarted worker."""
         having: Any = {"process": self.engine}
         self.runner = HealthCheckRunner(
-            self.node.pk, having, begin=self.hands, alarm=self.alarm, clock=lambda: self.now
+            self.node.pk, having, spawn=self.hands, wakeup=self.wakeup, clock=lambda: self.now
         )
 
     def turn(self, later_s: float = 0.0) -> int:
@@ -183,7 +183,7 @@ def test_a_new_attempt_begins_anew() -> None:
     bench.turn(1)
     assert world.started(bench.row)
     assert (bench.row.health, bench.row.health_checked_at) == ("starting", None)
-    bench.alarm.request_reload()
+    bench.wakeup.request_reload()
     assert bench.turn() == 1
     assert bench.row.health == "healthy"
 
@@ -238,7 +238,7 @@ def test_with_nothing_to_check_it_rests_until_something_starts() -> None:
     assert bench.runner.dispatch_due_checks() == NUMBERS.health_rows_idle_s
     Allocation.objects.update(status=Allocation.Status.RUNNING)
     assert bench.turn(5) == 0
-    bench.alarm.request_reload()
+    bench.wakeup.request_reload()
     assert bench.turn() == 1
 
 

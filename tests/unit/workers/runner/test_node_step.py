@@ -13,21 +13,21 @@ from hypothesis import strategies as st
 
 from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction
 from tests.support.require import ROOT
-from workers.runner.reconcile import LANES, ActionKind, NodeAction, NodeState, reconcile_node
+from workers.runner.reconcile import ActionKind, NodeAction, NodeState, reconcile_node
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
 LIMITS = {ActionKind.START: 4, ActionKind.STOP: 2, ActionKind.DRAIN: 2, ActionKind.SETTLE: 1}
 
 
-def assigned(key: str, wish: DesiredAction, **more) -> Assignment:
+def make_assignment(key: str, wish: DesiredAction, **more) -> Assignment:
     usual = {"deployment_id": "shop", "due_at": NOW, "running": wish is DesiredAction.RUN, "holder": ("ann",)}
     return Assignment(key=key, execution_id=f"{key}-1", wish=wish, **usual | more)
 
 
 @st.composite
 def situations(draw) -> tuple[list[Assignment], frozenset[str]]:
-    listed = []
+    assignments = []
     for number in range(draw(st.integers(0, 12))):
         wish = draw(st.sampled_from(DesiredAction))
         more = {
@@ -38,99 +38,114 @@ def situations(draw) -> tuple[list[Assignment], frozenset[str]]:
             "running": wish is DesiredAction.RUN or (wish is DesiredAction.STOP and draw(st.booleans())),
             "restarting": draw(st.booleans()),
         }
-        listed.append(assigned(f"a{number}", wish, **more))
-    return listed, frozenset(one.execution_id for one in listed if draw(st.integers(0, 3)) == 0)
+        assignments.append(make_assignment(f"a{number}", wish, **more))
+    return assignments, frozenset(
+        assignment.execution_id for assignment in assignments if draw(st.integers(0, 3)) == 0
+    )
 
 
 @given(situations(), st.randoms(use_true_random=False))
 def test_all_that_is_due_is_done_once_and_within_the_limits(situation, chance):
     assignments, ended = situation
-    left, under_way, now, begun = list(assignments), list[NodeAction](), NOW, Counter()
+    left, in_progress, now, begun = list(assignments), list[NodeAction](), NOW, Counter()
     while True:
-        node = NodeState(limits=LIMITS, ended=ended, under_way=under_way)
+        node = NodeState(limits=LIMITS, ended=ended, in_progress=in_progress)
         step = reconcile_node(left, node, now)
-        under_way = [*under_way, *step.begin]
-        begun.update(action.assignment.key for action in step.begin)
-        assert not step.cancel
-        assert not reconcile_node(left, replace(node, under_way=under_way), now).begin
-        assert len({action.subject for action in under_way}) == len(under_way)
-        lanes = Counter(LANES[action.verb] for action in under_way)
+        in_progress = [*in_progress, *step.to_start]
+        begun.update(action.assignment.key for action in step.to_start)
+        assert not step.to_cancel
+        assert not reconcile_node(left, replace(node, in_progress=in_progress), now).to_start
+        assert len({action.subject for action in in_progress}) == len(in_progress)
+        lanes = Counter(action.lane for action in in_progress)
         assert all(lanes[lane] <= limit for lane, limit in LIMITS.items())
-        for action in step.begin:
-            one = action.assignment
-            assert (action.verb is ActionKind.COLLECT) == (one.running and one.execution_id in ended)
-            assert action.verb is ActionKind.COLLECT or one.due_at <= now
-        if under_way:
-            left.remove(under_way.pop(chance.randrange(len(under_way))).assignment)
+        for action in step.to_start:
+            assignment = action.assignment
+            assert (action.kind is ActionKind.COLLECT) == (
+                assignment.running and assignment.execution_id in ended
+            )
+            assert action.kind is ActionKind.COLLECT or assignment.due_at <= now
+        if in_progress:
+            left.remove(in_progress.pop(chance.randrange(len(in_progress))).assignment)
         elif step.next_at:
             assert step.next_at > now
             now = step.next_at
         else:
             break
-    due = [one.key for one in assignments if one.due_at or (one.running and one.execution_id in ended)]
+    due = [
+        assignment.key
+        for assignment in assignments
+        if assignment.due_at or (assignment.running and assignment.execution_id in ended)
+    ]
     assert begun == Counter(due)
 
 
 @given(situations())
 def test_starts_that_hang_delay_no_stop_and_no_end(situation):
     assignments, ended = situation
-    hanging = [assigned(f"pull{number}", DesiredAction.START, deployment_id="big") for number in range(9)]
+    hanging = [
+        make_assignment(f"pull{number}", DesiredAction.START, deployment_id="big") for number in range(9)
+    ]
     busy = NodeState(
-        limits=LIMITS, ended=ended, under_way=[NodeAction(ActionKind.START, one) for one in hanging]
+        limits=LIMITS,
+        ended=ended,
+        in_progress=[NodeAction(ActionKind.START, assignment) for assignment in hanging],
     )
     steps = (
         reconcile_node([*hanging, *assignments], busy, NOW),
-        reconcile_node(assignments, replace(busy, under_way=()), NOW),
+        reconcile_node(assignments, replace(busy, in_progress=()), NOW),
     )
     beside, alone = (
-        [action for action in step.begin if LANES[action.verb] is not ActionKind.START] for step in steps
+        [action for action in step.to_start if action.lane is not ActionKind.START] for step in steps
     )
     assert beside == alone
 
 
 def test_copies_that_drain_delay_no_stop_and_no_end():
     draining = [
-        NodeAction(ActionKind.DRAIN, assigned(f"old{number}", DesiredAction.DRAIN, running=True))
+        NodeAction(ActionKind.DRAIN, make_assignment(f"old{number}", DesiredAction.DRAIN, running=True))
         for number in range(2)
     ]
-    crashed, stopped = assigned("a", DesiredAction.RUN), assigned("b", DesiredAction.STOP, holder=("bob",))
-    node = NodeState(limits=LIMITS, ended={crashed.execution_id}, under_way=draining)
+    crashed, stopped = (
+        make_assignment("a", DesiredAction.RUN),
+        make_assignment("b", DesiredAction.STOP, holder=("bob",)),
+    )
+    node = NodeState(limits=LIMITS, ended={crashed.execution_id}, in_progress=draining)
     step = reconcile_node([crashed, stopped], node, NOW)
-    assert step.begin == [NodeAction(ActionKind.COLLECT, crashed), NodeAction(ActionKind.STOP, stopped)]
+    assert step.to_start == [NodeAction(ActionKind.COLLECT, crashed), NodeAction(ActionKind.STOP, stopped)]
 
 
 def test_one_person_leaves_room_for_the_next():
-    many = [assigned(f"a{number}", DesiredAction.START) for number in range(9)]
+    many = [make_assignment(f"a{number}", DesiredAction.START) for number in range(9)]
     step = reconcile_node(
-        [*many, assigned("b", DesiredAction.START, holder=("bob",))], NodeState(limits=LIMITS), NOW
+        [*many, make_assignment("b", DesiredAction.START, holder=("bob",))], NodeState(limits=LIMITS), NOW
     )
-    assert [action.subject for action in step.begin] == ["a0", "a1", "b"]
+    assert [action.subject for action in step.to_start] == ["a0", "a1", "b"]
 
 
 def test_a_start_is_cancelled_when_the_site_wants_a_stop_or_has_forgotten_it():
     stopped, forgotten, wanted = (
-        NodeAction(ActionKind.START, assigned(key, DesiredAction.START)) for key in "abc"
+        NodeAction(ActionKind.START, make_assignment(key, DesiredAction.START)) for key in "abc"
     )
-    node = NodeState(limits=LIMITS, under_way=[stopped, forgotten, wanted])
-    step = reconcile_node([assigned("a", DesiredAction.STOP), wanted.assignment], node, NOW)
-    assert (step.begin, step.cancel) == ([], [stopped, forgotten])
+    node = NodeState(limits=LIMITS, in_progress=[stopped, forgotten, wanted])
+    step = reconcile_node([make_assignment("a", DesiredAction.STOP), wanted.assignment], node, NOW)
+    assert (step.to_start, step.to_cancel) == ([], [stopped, forgotten])
 
 
 def test_a_restart_waits_for_the_end_of_what_it_depends_on():
     app, base = (
-        assigned("app", DesiredAction.START, level=1, restarting=True),
-        assigned("base", DesiredAction.RUN, due_at=None),
+        make_assignment("app", DesiredAction.START, level=1, restarting=True),
+        make_assignment("base", DesiredAction.RUN, due_at=None),
     )
     step = reconcile_node([app, base], NodeState(limits=LIMITS, ended={base.execution_id}), NOW)
-    assert step.begin == [NodeAction(ActionKind.COLLECT, base)]
-    assert not reconcile_node([app, base], NodeState(limits=LIMITS, under_way=step.begin), NOW).begin
+    assert step.to_start == [NodeAction(ActionKind.COLLECT, base)]
+    assert not reconcile_node([app, base], NodeState(limits=LIMITS, in_progress=step.to_start), NOW).to_start
 
 
 def test_the_pause_of_a_start_does_not_hold_for_its_stop():
     node = NodeState(limits=LIMITS, paused={(ActionKind.START, "a"): NOW + SECOND})
-    waits = reconcile_node([assigned("a", DesiredAction.START)], node, NOW)
-    assert (waits.begin, waits.next_at) == ([], NOW + SECOND)
-    assert reconcile_node([assigned("a", DesiredAction.STOP)], node, NOW).begin
+    waits = reconcile_node([make_assignment("a", DesiredAction.START)], node, NOW)
+    assert (waits.to_start, waits.next_at) == ([], NOW + SECOND)
+    assert reconcile_node([make_assignment("a", DesiredAction.STOP)], node, NOW).to_start
 
 
 def test_the_step_loads_no_django():
