@@ -34,15 +34,15 @@ def finished(process: "subprocess.Popen[str]") -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_two_threads_on_sqlite(tmp_path: Path, seed: int) -> None:
+def test_two_threads_do_not_overcommit_on_sqlite(tmp_path: Path, seed: int) -> None:
     finished(fight(tmp_path, 2, seed))
 
 
-def test_many_threads_on_sqlite(tmp_path: Path) -> None:
+def test_many_threads_do_not_overcommit_on_sqlite(tmp_path: Path) -> None:
     finished(fight(tmp_path, 8, 3))
 
 
-def test_twenty_connections_on_postgresql(tmp_path: Path, postgres_url: str) -> None:
+def test_twenty_connections_do_not_overcommit_on_postgresql(tmp_path: Path, postgres_url: str) -> None:
     finished(fight(tmp_path, 20, 4, DATABASE_URL=postgres_url))
 
 

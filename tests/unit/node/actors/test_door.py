@@ -40,7 +40,7 @@ def test_a_root_may_do_everything(here):
     assert ask(here, here.node.identity).wire() == {"Text": "a"}
 
 
-def test_others_need_a_token_and_are_told_which(here):
+def test_refusal_names_the_missing_capability(here):
     refusal = refused(here, here.person)
     assert refusal.code == "not_authorized"
     assert refusal.status == 403
@@ -52,32 +52,32 @@ def test_others_need_a_token_and_are_told_which(here):
     assert (entry.outcome, entry.path, entry.source) == ("refused", "/test/echo", "rest")
 
 
-def test_a_granted_token_opens_and_its_revocation_closes_at_once(here):
+def test_grant_and_revocation_take_effect_immediately(here):
     grant_capabilities(here.node.identity, here.person.did, ["/test"], timedelta(hours=1))
     assert ask(here, here.person).wire() == {"Text": "a"}
     revoke_issued_token(Token.objects.get(owner=here.person, capabilities=["/test"]))
     assert refused(here, here.person).code == "not_authorized"
 
 
-def test_an_expired_token_opens_nothing(here):
+def test_expired_token_is_refused(here):
     grant_capabilities(here.node.identity, here.person.did, ["/test"], timedelta(seconds=-1))
     assert refused(here, here.person).code == "not_authorized"
 
 
-def test_a_root_taken_away_is_no_root_any_more(here):
+def test_removed_root_loses_its_rights(here):
     assert can_invoke(here.root, "/dms/anything")
     remove_root_anchor(here.root.did)
     assert not can_invoke(here.root, "/dms/anything")
 
 
-def test_the_default_role_is_what_an_account_gets(here):
+def test_new_account_gets_the_default_role(here):
     for path in ("/public/hello", "/dms/node/deployment/new", "/dms/node/resources/free"):
         assert can_invoke(here.person, path)
     for path in ("/dms/node/onboarding/onboard", "/dms/cap/list", "/broadcast/hello", "/"):
         assert not can_invoke(here.person, path)
 
 
-def test_an_unknown_behavior_is_named_with_what_comes_near(here):
+def test_unknown_behavior_refusal_suggests_similar_paths(here):
     refusal = refused(here, here.root, "/test/ecko")
     assert refusal.code == "unknown_behavior"
     assert refusal.status == 404
@@ -95,11 +95,11 @@ def test_every_bad_field_is_named_at_once(here):
 
 
 @pytest.mark.parametrize("payload", [[1], "text", 7, {"Text": "a\x00b"}, {"Text": {"a": ["\x00"]}}])
-def test_what_is_no_request_at_all_is_refused(here, payload):
+def test_malformed_request_is_refused(here, payload):
     assert refused(here, here.root, payload=payload).code == "invalid_request"
 
 
-def test_a_fault_of_ours_says_nothing_but_a_request_id(here, caplog):
+def test_internal_error_reveals_only_a_request_id(here, caplog):
     refusal = refused(here, here.root, "/test/breaks")
     assert refusal.code == "internal_error"
     assert refusal.status == 500
@@ -110,7 +110,7 @@ def test_a_fault_of_ours_says_nothing_but_a_request_id(here, caplog):
     assert AuditEntry.objects.get(outcome="failed").path == "/test/breaks"
 
 
-def test_what_changes_something_is_audited_without_secrets(here):
+def test_changes_are_audited_without_secrets(here):
     ask(here, here.root)
     assert not AuditEntry.objects.exists()
     ask(here, here.root, "/test/change")
@@ -138,5 +138,5 @@ def test_public_behaviors_run_within_the_limiter(here):
     assert LIMITER.count_active()["public"] == 0
 
 
-def test_status_tells_strangers_nothing_about_the_machine(here):
+def test_status_hides_machine_details_from_strangers(here):
     assert ask(here, here.person, "/public/status", payload={}).wire() == {"Status": "OK"}

@@ -54,7 +54,7 @@ def plainly(data, code):
     return caught.value
 
 
-def test_a_root_is_answered_by_a_signed_reply(here):
+def test_root_gets_a_signed_reply(here):
     sender = Sender().trusted()
     question = sender.message(here.handle, "/test/echo", {"Text": "x", "Times": 3})
     reply = send(question)
@@ -63,14 +63,14 @@ def test_a_root_is_answered_by_a_signed_reply(here):
     assert reply.expires_ns == question.expires_ns
 
 
-def test_without_a_reply_address_nothing_comes_back(here):
+def test_no_reply_is_sent_without_a_reply_address(here):
     sender = Sender().trusted()
     assert send(sender.message(here.handle, "/test/echo", {"Text": "x"}, cont="")) is None
     with pytest.raises(Refusal, match="no behavior /test/none"):
         send(sender.message(here.handle, "/test/none", cont=""))
 
 
-def test_a_stranger_is_told_which_capability_is_missing(here):
+def test_reply_to_stranger_names_the_missing_capability(here):
     document = problem(Sender().message(here.handle, "/test/echo", {"Text": "x"}), "not_authorized")
     assert document["capability"] == "/test/echo"
     assert document["status"] == 403
@@ -78,7 +78,7 @@ def test_a_stranger_is_told_which_capability_is_missing(here):
     assert AuditEntry.objects.get(outcome="refused").source == "peer"
 
 
-def test_a_chain_anchored_at_the_node_opens(here):
+def test_token_chain_anchored_at_the_node_is_accepted(here):
     sender = Sender()
     blob = sender.token(here.key, "/test/echo")
     assert content(send(sender.message(here.handle, "/test/echo", {"Text": "x"}, capabilities=blob))) == {
@@ -88,7 +88,7 @@ def test_a_chain_anchored_at_the_node_opens(here):
     problem(sender.message(here.handle, "/test/who", {}, capabilities=blob), "not_authorized")
 
 
-def test_a_token_issued_by_the_site_need_not_travel(here):
+def test_token_issued_by_the_site_may_be_omitted_from_the_envelope(here):
     sender = Sender()
     grant_capabilities(here.node.identity, sender.did, ["/test"], timedelta(hours=1))
     assert content(send(sender.message(here.handle, "/test/who", {}))) == {"Text": sender.did}
@@ -96,7 +96,7 @@ def test_a_token_issued_by_the_site_need_not_travel(here):
     problem(sender.message(here.handle, "/test/who", {}), "not_authorized")
 
 
-def test_a_revoked_token_that_travels_opens_nothing(here):
+def test_revoked_token_in_the_envelope_is_refused(here):
     sender = Sender()
     token = grant_capabilities(here.node.identity, sender.did, ["/test"], timedelta(hours=1), action="invoke")
     blob = b'{"tok":[' + token.text().encode() + b"]}"
@@ -107,7 +107,7 @@ def test_a_revoked_token_that_travels_opens_nothing(here):
     assert "revoked" in document["detail"]
 
 
-def test_an_id_speaks_for_a_did_by_a_token_made_for_this_node(here):
+def test_acting_for_a_did_requires_a_token_addressed_to_this_node(here):
     owner, sender = PrivateKey.generate(), Sender()
     root = Sender(key=owner)
     add_root_anchor(root.did)
@@ -126,7 +126,7 @@ def test_an_id_speaks_for_a_did_by_a_token_made_for_this_node(here):
     }
 
 
-def test_a_forged_twin_beside_a_good_token_makes_nobody_its_issuer(here):
+def test_forged_token_next_to_a_valid_one_cannot_impersonate_the_issuer(here):
     owner, sender = PrivateKey.generate(), Sender()
     root = Sender(key=owner).trusted()
     claimed = Handle(sender.key.public, root.did, sender.key.public.peer_id(), "user-1")
@@ -139,7 +139,7 @@ def test_a_forged_twin_beside_a_good_token_makes_nobody_its_issuer(here):
     assert "acts for" in document["detail"]
 
 
-def test_nobody_becomes_a_root_by_naming_one(here):
+def test_claiming_a_root_did_grants_no_rights(here):
     sender = Sender()
     for did in (here.root.did, here.node.identity.did):
         claimed = Handle(sender.key.public, did, sender.key.public.peer_id(), "user-1")
@@ -160,7 +160,7 @@ def test_a_replay_is_refused_also_after_a_restart(here):
     problem(envelope, "message_replayed")
 
 
-def test_an_expired_message_is_refused_with_both_clocks(here):
+def test_expiry_refusal_reports_both_timestamps(here):
     sender = Sender().trusted()
     before = time.time_ns()
     envelope = sender.message(here.handle, "/test/echo", {"Text": "x"}, now_ns=before - 60 * NS)
@@ -188,7 +188,7 @@ def test_a_message_too_far_ahead_is_refused_unless_its_behavior_allows_it(here):
     )
 
 
-def test_tampering_is_noticed(here):
+def test_tampered_envelope_is_refused(here):
     sender = Sender().trusted()
     envelope = sender.message(here.handle, "/test/echo", {"Text": "x"})
     for changed in (
@@ -202,7 +202,7 @@ def test_tampering_is_noticed(here):
         plainly(changed.to_json(), "signature_verification_failed")
 
 
-def test_what_is_for_somebody_else_is_refused(here):
+def test_envelope_for_another_receiver_is_refused(here):
     sender = Sender().trusted()
     other = Handle.from_key(Sender().key.public)
     plainly(sender.message(other, "/test/echo", {"Text": "x"}).to_json(), "unknown_receiver")
@@ -213,7 +213,7 @@ def test_what_is_for_somebody_else_is_refused(here):
     )
 
 
-def test_a_token_for_another_audience_opens_nothing(here):
+def test_token_for_another_audience_is_refused(here):
     sender = Sender()
     blob = sender.token(here.key, "/test/echo", audience=Sender().did)
     problem(sender.message(here.handle, "/test/echo", {"Text": "x"}, capabilities=blob), "not_authorized")
@@ -222,7 +222,7 @@ def test_a_token_for_another_audience_opens_nothing(here):
 @pytest.mark.parametrize(
     "data", [b"", b"{", b"[]", b"7", b'{"to":7}', b"\xff", b'{"to":' * 5000, b"x" * 1_100_000]
 )
-def test_what_is_no_envelope_is_refused(here, data):
+def test_malformed_envelope_is_refused(here, data):
     plainly(data, "invalid_message")
 
 
@@ -234,7 +234,7 @@ def test_an_unknown_behavior_gets_a_signed_error_reply(here):
     assert "/test/echo" not in document["hint"]
 
 
-def test_whatever_a_stranger_is_refused_counts_against_their_address(here):
+def test_every_refusal_of_a_stranger_counts_against_their_address(here):
     refusal_limiter = RefusalLimiter(per_s=0.0001, burst=6)
     stranger, friend = Sender(), Sender().trusted()
 
@@ -263,7 +263,7 @@ def test_whatever_a_stranger_is_refused_counts_against_their_address(here):
     assert caught.value.code == "too_many_refusals"
 
 
-def test_refusals_of_the_handler_and_its_schema_travel_back(here):
+def test_handler_and_schema_refusals_are_sent_as_replies(here):
     sender = Sender().trusted()
     document = problem(sender.message(here.handle, "/test/echo", {"Times": 0}), "invalid_request")
     assert {error["path"] for error in document["errors"]} == {"Text", "Times"}
@@ -271,7 +271,7 @@ def test_refusals_of_the_handler_and_its_schema_travel_back(here):
     problem(sender.message(here.handle, "/test/echo", [1]), "invalid_request")
 
 
-def test_a_full_mailbox_is_a_reason_and_does_not_use_the_message_up(here):
+def test_full_mailbox_refuses_without_consuming_the_nonce(here):
     local = actor.get_local_actor()
     whole, local.mailbox = local.mailbox, Mailbox(1, 1, closing=connections.close_all)
     begun, go_on = threading.Event(), threading.Event()
@@ -291,7 +291,7 @@ def test_a_full_mailbox_is_a_reason_and_does_not_use_the_message_up(here):
     assert content(send(envelope)) == {"Text": "x"}
 
 
-def test_a_handler_that_takes_too_long_is_answered_for(here, monkeypatch):
+def test_slow_handler_causes_a_timeout_reply(here, monkeypatch):
     local, now_ns = actor.get_local_actor(), time.time_ns()
     # Its clock stands still: however long the message is on its way, it arrives in time.
     monkeypatch.setattr(local, "_clock", lambda: now_ns)
@@ -329,7 +329,7 @@ def test_broadcasts_need_their_topic_and_a_broadcast_token(here):
     assert content(reply) == {"Text": "x"}
 
 
-def test_a_grant_for_one_topic_is_none_for_another(here):
+def test_grant_for_one_topic_does_not_cover_another(here):
     sender, on = Sender(), {"topic": "/test/topic"}
     grant_capabilities(here.node.identity, sender.did, ["/broadcast"], timedelta(hours=1), topics=["/other"])
     problem(sender.message(None, "/broadcast/heard", {"Text": "x"}, **on), "not_authorized")
@@ -340,7 +340,7 @@ def test_a_grant_for_one_topic_is_none_for_another(here):
     assert content(send(sender.message(None, "/broadcast/heard", {"Text": "x"}, **on))) == {"Text": "x"}
 
 
-def test_a_full_topic_is_a_reason(here):
+def test_broadcast_over_the_topic_limit_is_refused(here):
     sender = Sender()
     blob = sender.token(here.key, "/broadcast/heard", action="broadcast", topics=("/test/topic",))
     LIMITER.configure(ConcurrencyLimits(topic_default=1))
@@ -362,7 +362,7 @@ def test_a_node_does_not_answer_its_own_broadcast(here):
         send(own)
 
 
-def test_replies_come_once_and_only_from_whom_was_asked(here):
+def test_reply_is_accepted_once_and_only_from_the_addressee(here):
     local = actor.get_local_actor()
     asked, stranger = Sender(), Sender()
     question = local.compose(Handle.from_key(asked.key.public), "/test/echo", {"Text": "x"}, reply=True)
@@ -374,7 +374,7 @@ def test_replies_come_once_and_only_from_whom_was_asked(here):
     problem(asked.message(here.handle, question.reply_to, {}), "unknown_behavior")
 
 
-def test_a_reply_nobody_waits_for_any_more_is_forgotten(here):
+def test_abandoned_pending_reply_is_discarded(here):
     local = actor.get_local_actor()
     asked = Sender()
     question = local.compose(Handle.from_key(asked.key.public), "/test/echo", {}, reply=True)
@@ -385,7 +385,7 @@ def test_a_reply_nobody_waits_for_any_more_is_forgotten(here):
     assert len(local.replies) == 0
 
 
-def test_what_a_node_composes_another_accepts(here):
+def test_envelope_composed_by_one_node_is_accepted_by_another(here):
     local = actor.get_local_actor()
     to_self = local.compose(local.handle, "/test/who", {}, reply=True)
     assert content(send(to_self)) == {"Text": here.node.identity.did}

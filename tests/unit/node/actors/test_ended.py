@@ -81,7 +81,7 @@ def common(here: House) -> Other:
     return made
 
 
-def test_what_a_third_site_gave_does_not_let_an_ended_one_in(here: House, common: Other) -> None:
+def test_ended_peer_is_refused_despite_a_token_from_a_third_site(here: House, common: Other) -> None:
     gone = Other(name="gone")
     early = invited(here)
     accepting(here, invited(here, Can=["/test"]), gone)
@@ -116,7 +116,7 @@ def test_what_a_third_site_gave_does_not_let_an_ended_one_in(here: House, common
     assert Peer.objects.get(did=gone.did).via == "invited"
 
 
-def test_an_ended_root_is_none_any_more_and_comes_back_as_none(here: House) -> None:
+def test_ended_peer_loses_root_status_even_after_a_new_invitation(here: House) -> None:
     gone = Other()
     services.add_root_anchor(gone.did)
     accepting(here, invited(here), gone)
@@ -133,7 +133,7 @@ def test_an_ended_root_is_none_any_more_and_comes_back_as_none(here: House) -> N
     assert not allowed(here, gone)
 
 
-def test_check_knows_what_a_site_came_with(here: House, common: Other) -> None:
+def test_access_check_uses_tokens_that_the_peer_presented(here: House, common: Other) -> None:
     met = Other(name="met")
     assert not allowed(here, met)
     token = given(common, met)
@@ -149,7 +149,7 @@ def test_check_knows_what_a_site_came_with(here: House, common: Other) -> None:
     assert not allowed(here, met)
 
 
-def test_sites_that_were_ended_before_an_update_are_ended_after_it(here: House, common: Other) -> None:
+def test_ended_peers_stay_ended_after_an_upgrade(here: House, common: Other) -> None:
     gone, back = Other(name="gone"), Other(name="back")
     for site in (gone, back):
         accepting(here, invited(here), site)

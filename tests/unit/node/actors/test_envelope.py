@@ -53,7 +53,7 @@ def code_of(data: bytes) -> str:
     return caught.value.code
 
 
-def test_the_wire() -> None:
+def test_envelope_matches_the_wire_format() -> None:
     envelope = hello(reply_to="/r", topic="/t", capabilities=b"{}")
     assert (
         envelope.signed_bytes()
@@ -68,7 +68,7 @@ def test_the_wire() -> None:
     assert json.loads(signed.to_json()) == signed.document()
 
 
-def test_nothing_and_null_differ() -> None:
+def test_empty_and_null_messages_differ() -> None:
     assert b'"msg":""' in hello(payload=None).to_json()
     assert b'"msg":null' in replace(hello(), message=None).to_json()
     assert Envelope.parse(b'{"msg":""}').message == b""
@@ -76,7 +76,7 @@ def test_nothing_and_null_differ() -> None:
 
 
 @given(ENVELOPES)
-def test_round_trip(envelope: Envelope) -> None:
+def test_signed_envelope_survives_a_round_trip(envelope: Envelope) -> None:
     signed = envelope.sign(ALICE if envelope.sender == A else BOB)
     again = Envelope.parse(signed.to_json())
     assert again == signed
@@ -106,13 +106,13 @@ def test_the_signature_covers_everything(envelope: Envelope, data: st.DataObject
             assert caught.value.code == "signature_verification_failed"
 
 
-def test_unknown_members_are_not_covered_and_not_kept() -> None:
+def test_unknown_fields_are_neither_signed_nor_kept() -> None:
     signed = hello().sign(BOB)
     document = signed.document() | {"more": {"a": 1}}
     assert Envelope.parse(json.dumps(document).encode()) == signed
 
 
-def test_member_names_in_any_case() -> None:
+def test_field_names_are_case_insensitive() -> None:
     signed = hello(reply_to="/r").sign(BOB)
     document = signed.document()
     odd = {name.upper(): value for name, value in document.items()}
@@ -121,7 +121,7 @@ def test_member_names_in_any_case() -> None:
     assert code_of(json.dumps(document | {"MSG": "e30="}).encode()) == "invalid_message"
 
 
-def test_unsigned_and_nameless() -> None:
+def test_verification_fails_without_signature_or_sender() -> None:
     for envelope in (hello(), replace(hello().sign(BOB), sender=EMPTY), Envelope(A, "/x", EMPTY)):
         with pytest.raises(EnvelopeError) as caught:
             envelope.verify()
@@ -134,13 +134,13 @@ def test_only_the_sender_signs() -> None:
     assert caught.value.code == "invalid_security_context"
 
 
-def test_what_is_no_text_is_signed_as_others_will_read_it() -> None:
+def test_invalid_unicode_is_replaced_before_signing() -> None:
     signed = hello(behavior="/x\udcff", sender=replace(B, inbox="\ud800")).sign(BOB)
     assert signed.behavior == "/x\ufffd"
     assert Envelope.parse(signed.to_json()).verify()
 
 
-def test_half_a_surrogate_pair_is_covered_as_what_it_is_read_as() -> None:
+def test_lone_surrogate_verifies_as_the_replacement_character() -> None:
     signed = hello(behavior="/x\ufffd").sign(BOB).to_json()
     assert Envelope.parse(signed.replace("\ufffd".encode(), rb"\ud800")).verify()
     with pytest.raises(EnvelopeError, match=r"not UTF-8: .* at byte \d+ \(0xff\)"):
@@ -181,7 +181,7 @@ def test_types_are_strict(path: tuple[str, ...], value: object) -> None:
 @pytest.mark.parametrize(
     "data", [b"", b"null", b"[]", b"{", b"\xff", b'{"nonce":NaN}', b"[" * 500_000, b"{}{}"]
 )
-def test_hostile_bytes(data: bytes) -> None:
+def test_malformed_bytes_are_an_invalid_message(data: bytes) -> None:
     assert code_of(data) == "invalid_message"
 
 
@@ -198,7 +198,7 @@ def test_the_size_is_bounded() -> None:
     Envelope.parse(b'{"x":"' + b"a" * ((1 << 20) - 8) + b'"}')
 
 
-def test_expiry() -> None:
+def test_expiry_must_be_neither_past_nor_too_far_ahead() -> None:
     envelope = hello(timeout_s=30)
     last = NOW + 30_000_000_000
     assert (envelope.is_expired(last), envelope.is_expired(last + 1)) == (False, True)
@@ -221,7 +221,7 @@ def test_broadcasts_need_a_topic_and_no_receiver() -> None:
     assert not hello(topic="/t").broadcast
 
 
-def test_reply() -> None:
+def test_reply_swaps_addresses_and_keeps_the_expiry() -> None:
     asked = hello(reply_to="/r").sign(BOB)
     answer = asked.reply({"ok": True}, nonce=9)
     assert (answer.to, answer.sender, answer.behavior) == (B, A, "/r")
@@ -235,7 +235,7 @@ def test_reply() -> None:
     assert call.reply({}, nonce=1, source=A).sender == A
 
 
-def test_payloads() -> None:
+def test_payload_must_be_strict_json() -> None:
     assert hello().payload() == {"n": 2**64 - 1}
     assert hello(payload=None).payload() is replace(hello(), message=None).payload() is None
     assert encode_payload([1, "é"]) == b'[1,"\\u00e9"]'
@@ -246,7 +246,7 @@ def test_payloads() -> None:
         encode_payload([float("nan")])
 
 
-def test_faults_are_problems() -> None:
+def test_envelope_errors_convert_to_problem_documents() -> None:
     with pytest.raises(Refusal) as caught:
         hello().verify()
     problem = caught.value.to_problem()

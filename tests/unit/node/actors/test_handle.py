@@ -31,7 +31,7 @@ def document(**change: Any) -> dict[str, Any]:
     return {"id": {"pub": PUB}, "did": {"uri": DID}, "addr": {"host": "12D3", "inbox": "root"}} | change
 
 
-def test_the_wire() -> None:
+def test_handle_matches_the_wire_format() -> None:
     handle = Handle(KEY, DID, "12D3", "root")
     assert handle.text() == json.dumps(document(), separators=(",", ":"))
     assert handle.document() == document()
@@ -40,14 +40,14 @@ def test_the_wire() -> None:
 
 
 @given(HANDLES)
-def test_round_trips(handle: Handle) -> None:
+def test_handle_survives_round_trips(handle: Handle) -> None:
     assert Handle.parse(json.loads(handle.text())) == handle
     assert Handle.parse(handle.document()) == handle
     assert Handle.from_text(str(handle)) == handle
     assert Handle.parse(handle.document()).text() == handle.text()
 
 
-def test_empty_is_empty_in_every_part() -> None:
+def test_empty_handle_has_only_empty_fields() -> None:
     assert EMPTY.empty
     assert Handle.parse({}) == Handle.parse({"id": None, "did": {}, "addr": {}}) == EMPTY
     for handle in (Handle(KEY), Handle(did=DID), Handle(host="h"), Handle(inbox="i")):
@@ -55,7 +55,7 @@ def test_empty_is_empty_in_every_part() -> None:
     assert (EMPTY.id_did, Handle(KEY).id_did) == ("", DID)
 
 
-def test_the_text_form() -> None:
+def test_handle_has_a_text_form() -> None:
     assert str(Handle(KEY, DID, "12D3", "a:b@c")) == f"{DID}[{DID}]@12D3:a:b@c"
     assert str(EMPTY) == "[]@:"
     for text in ("", "x", "[]", f"{DID}@h:i", "a[b]@h"):
@@ -66,7 +66,7 @@ def test_the_text_form() -> None:
 
 
 @pytest.mark.parametrize("kind", [KeyType.Ed25519, KeyType.Secp256k1])
-def test_from_a_did_or_a_peer_id(kind: KeyType) -> None:
+def test_handle_is_built_from_a_did_or_peer_id(kind: KeyType) -> None:
     key = PrivateKey.generate(kind).public
     handle = Handle.from_key(key)
     assert (handle.did, handle.host, handle.inbox) == (encode_did_key(key), key.peer_id(), "root")
@@ -77,7 +77,7 @@ def test_from_a_did_or_a_peer_id(kind: KeyType) -> None:
         Handle.from_peer_id("QmYyQSo1c1Ym7orWxLYvCrM2EmxFTANf8wXmmE7DWjhx5N")
 
 
-def test_wallet_keys_are_no_actors() -> None:
+def test_wallet_keys_are_rejected_as_actor_keys() -> None:
     wallet = PublicKey(KeyType.Cardano, bytes(32))
     with pytest.raises(HandleError):
         Handle(wallet)
@@ -108,13 +108,13 @@ def test_wallet_keys_are_no_actors() -> None:
         {"addr": {"inbox": "a", "Inbox": "b"}},
     ],
 )
-def test_what_is_no_handle(change: dict[str, Any]) -> None:
+def test_malformed_handle_is_rejected(change: dict[str, Any]) -> None:
     with pytest.raises(Refusal) as caught:
         Handle.parse(document(**change))
     assert caught.value.detail
 
 
-def test_unknown_members_are_dropped_and_case_is_ignored() -> None:
+def test_unknown_fields_are_dropped_and_case_is_ignored() -> None:
     odd = {
         "ID": {"Pub": PUB, "x": 1},
         "Did": {"URI": DID},

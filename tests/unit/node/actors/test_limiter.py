@@ -19,7 +19,7 @@ SMALL = ConcurrencyLimits(
 )
 
 
-def test_the_reference_shape_of_broadcasts():
+def test_broadcasts_are_limited_per_topic_and_in_total():
     limiter = ConcurrencyLimiter(SMALL)
     limiter.acquire("/broadcast/x", "wide")
     limiter.acquire("/broadcast/x", "wide")
@@ -33,7 +33,7 @@ def test_the_reference_shape_of_broadcasts():
             limiter.acquire("/broadcast/x", topic)
 
 
-def test_acquire_takes_more_than_allow_shows():
+def test_acquire_has_a_higher_limit_than_allow():
     limiter = ConcurrencyLimiter(SMALL)
     assert limiter.allow("/public/hello")
     limiter.acquire("/public/hello")
@@ -53,7 +53,7 @@ def test_other_behaviors_are_not_limited():
     assert limiter.count_active() == {"public": 0, "broadcast": 0}
 
 
-def test_releasing_what_is_not_held_changes_nothing():
+def test_release_without_acquire_changes_nothing():
     limiter = ConcurrencyLimiter(SMALL)
     limiter.release("/broadcast/x", "unknown")
     limiter.release("/public/hello")

@@ -13,7 +13,7 @@ from node.actors.rules.mailbox import Mailbox
 WAIT_S = 10
 
 
-def test_what_is_put_is_handled_and_answered():
+def test_queued_work_runs_and_returns_its_result():
     box = Mailbox(200, 4)
     futures = [box.put(partial(pow, n, 2)) for n in range(100)]
     assert [future.result(WAIT_S) for future in futures] == [n * n for n in range(100)]
@@ -42,7 +42,7 @@ def test_a_full_mailbox_refuses_and_recovers():
     box.stop()
 
 
-def test_errors_reach_whoever_waits_and_the_thread_lives_on():
+def test_error_reaches_the_caller_and_the_thread_survives():
     ended = []
     box = Mailbox(2, 1, after=lambda: ended.append(1))
     with pytest.raises(ZeroDivisionError):
@@ -52,7 +52,7 @@ def test_errors_reach_whoever_waits_and_the_thread_lives_on():
     box.stop()
 
 
-def test_a_message_whose_sender_gave_up_is_not_handled():
+def test_cancelled_message_is_not_handled():
     box = Mailbox(3, 1)
     begun, go_on, handled = threading.Event(), threading.Event(), []
 
@@ -71,7 +71,7 @@ def test_a_message_whose_sender_gave_up_is_not_handled():
     assert handled == ["last"]
 
 
-def test_a_stopped_mailbox_handles_what_waits_and_refuses_more():
+def test_stopped_mailbox_finishes_queued_work_and_refuses_more():
     closed = []
     box = Mailbox(50, 3, closing=lambda: closed.append(1))
     futures = [box.put(lambda: "done") for _ in range(20)]
@@ -83,12 +83,12 @@ def test_a_stopped_mailbox_handles_what_waits_and_refuses_more():
 
 
 @pytest.mark.parametrize(("depth", "workers"), [(0, 1), (1, 0)])
-def test_numbers_must_make_sense(depth, workers):
+def test_depth_and_worker_count_must_be_positive(depth, workers):
     with pytest.raises(ValueError, match="positive"):
         Mailbox(depth, workers)
 
 
-def test_one_sender_leaves_room_for_another() -> None:
+def test_one_sender_cannot_fill_the_mailbox() -> None:
     mailbox, begun, go_on = Mailbox(4, 1), threading.Event(), threading.Event()
     mailbox.put(lambda: (begun.set(), go_on.wait(10)))
     assert begun.wait(10)
@@ -103,7 +103,7 @@ def test_one_sender_leaves_room_for_another() -> None:
     mailbox.stop()
 
 
-def test_an_idle_thread_closes_its_connections_and_goes_on(monkeypatch):
+def test_idle_thread_closes_its_connections_and_keeps_running(monkeypatch):
     monkeypatch.setattr("node.actors.rules.mailbox.IDLE_S", 0.01)
     closed = threading.Event()
     box = Mailbox(4, 1, closing=closed.set)

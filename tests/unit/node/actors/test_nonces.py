@@ -20,7 +20,7 @@ TO = Handle.from_key(Sender().key.public)
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_the_second_copy_is_refused():
+def test_repeated_nonce_is_refused():
     sender = Sender()
     envelope = sender.message(TO, "/test/echo")
     now = time.time_ns()
@@ -34,7 +34,7 @@ def test_the_second_copy_is_refused():
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_only_what_has_long_expired_is_forgotten():
+def test_only_long_expired_nonces_are_purged():
     now = time.time_ns()
     sender = Sender()
     old = sender.message(TO, "/x", now_ns=now - int((NUMBERS.nonce_kept_after_s + 100) * NS))
@@ -46,7 +46,7 @@ def test_only_what_has_long_expired_is_forgotten():
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
-def test_of_many_copies_at_once_one_is_accepted():
+def test_only_one_concurrent_duplicate_is_accepted():
     envelope = Sender().message(TO, "/test/echo")
     start, outcomes = threading.Barrier(6), []
 
@@ -69,7 +69,7 @@ def test_of_many_copies_at_once_one_is_accepted():
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
-def test_the_memory_outlives_the_connection():
+def test_nonces_persist_across_connections():
     envelope = Sender().message(TO, "/test/echo")
     nonces.consume_nonce(envelope, time.time_ns())
     connections[router.db_for_write(SeenNonce)].close()
@@ -78,7 +78,7 @@ def test_the_memory_outlives_the_connection():
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_after_a_restore_what_may_have_been_received_before_is_refused():
+def test_possible_replays_are_refused_after_a_restore():
     sender = Sender()
     now = time.time_ns()
     nonces.set_expiry_floor(now + 600 * NS)

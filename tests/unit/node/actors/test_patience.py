@@ -19,7 +19,7 @@ class Clock:
         return self.now
 
 
-def test_who_is_refused_too_often_has_to_wait_and_is_told_how_long():
+def test_address_over_the_refusal_limit_gets_a_retry_delay():
     clock = Clock()
     patience = RefusalLimiter(0.5, 3, clock)
     for _ in range(3):
@@ -33,7 +33,7 @@ def test_who_is_refused_too_often_has_to_wait_and_is_told_how_long():
     patience.require_below_limit("192.0.2.1")
 
 
-def test_a_network_of_ipv6_is_one_address():
+def test_ipv6_network_counts_as_one_address():
     assert (
         compute_rate_limit_key("2001:db8::1")
         == compute_rate_limit_key("2001:db8::ffff:1")
@@ -52,7 +52,7 @@ def test_refusals_at_two_processes_count_together():
 
 
 @given(st.lists(st.floats(0, 100), max_size=50))
-def test_never_more_than_the_burst_and_what_the_time_gives(pauses):
+def test_refusals_never_exceed_burst_plus_refill(pauses):
     cache.clear()
     clock = Clock()
     patience = RefusalLimiter(2, 5, clock)

@@ -39,7 +39,7 @@ demands = st.builds(
 
 
 @given(st.lists(st.tuples(demands, st.booleans()), max_size=12))
-def test_no_sequence_of_commits_promises_more_than_is_onboarded(steps: list[tuple[Resources, bool]]) -> None:
+def test_commits_never_exceed_onboarded_resources(steps: list[tuple[Resources, bool]]) -> None:
     lines: list[Resources] = []
     for number, (demand, release) in enumerate(steps):
         if release and lines:
@@ -87,7 +87,7 @@ def test_items_of_one_commit_must_fit_together() -> None:
         assign_resources(view, items)
 
 
-def test_an_item_given_first_does_not_take_the_gpu_a_larger_one_needs() -> None:
+def test_earlier_item_does_not_take_the_gpu_a_larger_one_needs() -> None:
     view = build_ledger_view(Resources(gpus=(Gpu(0, vram_bytes=8 * GIB), Gpu(1, vram_bytes=8 * GIB))), [], [])
     items = [
         LedgerItem("small", Resources(gpus=(Gpu(vram_bytes=GIB),))),
@@ -107,7 +107,7 @@ def test_duplicate_allocations_and_ports_are_refused() -> None:
     assert [reason.check for reason in list_duplicate_item_errors(items)] == ["ledger", "ports"]
 
 
-def test_memory_of_a_unified_gpu_is_memory_of_the_machine() -> None:
+def test_unified_gpu_memory_counts_as_ram() -> None:
     card = Gpu(0, "NVIDIA", "GB10", "GPU-s", vram_bytes=100, unified=True)
     onboarded = Resources(100, 80, 0, (card,))
     view = build_ledger_view(onboarded, [], [])

@@ -41,7 +41,7 @@ def commit(node: Node, *items: LedgerItem, deployment: str = "d1", **options: An
     )
 
 
-def test_free_is_what_is_onboarded_less_committed_and_allocated(node: Node) -> None:
+def test_free_equals_onboarded_minus_committed_and_allocated(node: Node) -> None:
     commit(node, LedgerItem("a", SMALL), LedgerItem("b", Resources(50, GIB, GIB)))
     ledger.allocate_reservation("a")
     view = ledger.ledger(node, usage(ram_used_bytes=3 * GIB).document())
@@ -52,7 +52,7 @@ def test_free_is_what_is_onboarded_less_committed_and_allocated(node: Node) -> N
     assert view.used_by_others.ram_bytes == 2 * GIB
 
 
-def test_a_refused_commit_leaves_nothing_behind_and_names_every_gap(node: Node) -> None:
+def test_refused_commit_rolls_back_and_lists_every_shortage(node: Node) -> None:
     commit(node, LedgerItem("first", SMALL, (20_000,)))
     items = [LedgerItem("a", Resources(200, 9 * GIB, GIB), (20_001, 20_000), 2), LedgerItem("b", SMALL)]
     with pytest.raises(Refusal) as caught:
@@ -62,7 +62,7 @@ def test_a_refused_commit_leaves_nothing_behind_and_names_every_gap(node: Node) 
     assert list(PortReservation.objects.values_list("port", flat=True)) == [20_000]
 
 
-def test_a_commit_sent_again_answers_the_same_and_takes_nothing_more(node: Node) -> None:
+def test_repeated_commit_is_idempotent(node: Node) -> None:
     item = LedgerItem("a", Resources(150, GIB, GIB, (Gpu(vram_bytes=4 * GIB),)), (20_000,), 2)
     first = commit(node, item)
     assert commit(node, item) == first
@@ -76,7 +76,7 @@ def test_a_commit_sent_again_answers_the_same_and_takes_nothing_more(node: Node)
             commit(node, LedgerItem("a", item.resources, *ports))
 
 
-def test_a_promise_ends_by_itself(node: Node) -> None:
+def test_unused_commit_expires(node: Node) -> None:
     now = timezone.now()
     commit(node, LedgerItem("a", Resources(200, GIB, GIB), (20_000,)), expires_at=now + timedelta(seconds=9))
     assert ledger.delete_expired_reservations(now) == 0
@@ -85,7 +85,7 @@ def test_a_promise_ends_by_itself(node: Node) -> None:
     assert not PortReservation.objects.exists()
 
 
-def test_an_overdue_promise_never_blocks_and_cannot_be_used(node: Node) -> None:
+def test_expired_commit_frees_capacity_and_cannot_be_allocated(node: Node) -> None:
     past = timezone.now() - timedelta(seconds=1)
     commit(node, LedgerItem("a", Resources(200, GIB, GIB)), expires_at=past)
     assert ledger.ledger(node).free.cpu_centicores == 200
@@ -95,7 +95,7 @@ def test_an_overdue_promise_never_blocks_and_cannot_be_used(node: Node) -> None:
     assert list(Reservation.objects.values_list("allocation_id", flat=True)) == ["b"]
 
 
-def test_what_is_in_use_does_not_expire(node: Node) -> None:
+def test_allocated_reservation_does_not_expire(node: Node) -> None:
     commit(node, LedgerItem("a", SMALL))
     ledger.allocate_reservation("a")
     ledger.allocate_reservation("a")
@@ -103,12 +103,12 @@ def test_what_is_in_use_does_not_expire(node: Node) -> None:
     assert ledger.ledger(node).allocated.cpu_centicores == 100
 
 
-def test_only_what_was_committed_can_be_allocated(node: Node) -> None:
+def test_allocation_requires_a_commit(node: Node) -> None:
     with pytest.raises(Refusal, match="allocation not committed: x: nothing is committed"):
         ledger.allocate_reservation("x")
 
 
-def test_release_gives_back_lines_and_ports_and_can_be_repeated(node: Node) -> None:
+def test_release_frees_resources_and_ports_and_is_idempotent(node: Node) -> None:
     commit(node, LedgerItem("a", SMALL, (20_000,)), LedgerItem("b", SMALL, (20_001,)))
     ledger.release_reservations(["a", "unknown"])
     ledger.release_reservations(["a"])
@@ -123,7 +123,7 @@ def test_commit_needs_free_capacity_on_the_hardware(node: Node, probe: StillProb
     assert [reason.check for reason in caught.value.reasons] == ["machine.ram", "machine.disk"]
 
 
-def test_promises_not_yet_in_use_count_against_the_machine(node: Node) -> None:
+def test_pending_commits_reduce_measured_free_capacity(node: Node) -> None:
     tight = usage(ram_used_bytes=11 * GIB).document()
     commit(node, LedgerItem("a", Resources(100, 4 * GIB, GIB)), usage=tight)
     with pytest.raises(Refusal, match="1 GiB available"):
@@ -140,7 +140,7 @@ def test_memory_used_beyond_reservations_can_be_reserved(node: Node) -> None:
     assert ledger.ledger(node, full).used_by_others.ram_bytes == 8 * GIB
 
 
-def test_cores_that_others_keep_busy_are_shared_and_refuse_nothing(node: Node, probe: StillProbe) -> None:
+def test_external_cpu_load_does_not_block_a_commit(node: Node, probe: StillProbe) -> None:
     probe.now = usage(cpu_percent=100.0)
     now = timezone.now()
     for seconds in range(1, int(NUMBERS.cpu_sustained_s), 10):
@@ -174,14 +174,14 @@ def test_a_gpu_is_shared_by_vram_and_never_beyond_it(node: Node) -> None:
     )
 
 
-def test_vram_others_use_is_not_given(node: Node, probe: StillProbe) -> None:
+def test_vram_used_by_other_programs_is_not_committed(node: Node, probe: StillProbe) -> None:
     other = usage().gpus[0]
     probe.now = usage(gpus=(type(other)(other.gpu, 35 * GIB),))
     with pytest.raises(Refusal, match="GPU"):
         commit(node, LedgerItem("a", Resources(1, GIB, GIB, (Gpu(vram_bytes=10 * GIB),))))
 
 
-def test_check_says_what_a_commit_would_and_changes_nothing(node: Node, probe: StillProbe) -> None:
+def test_capacity_check_matches_commit_without_writing(node: Node, probe: StillProbe) -> None:
     probe.busy = frozenset({20_000})
     generation = Onboarding.objects.get().generation
     assert CapacityChecker(node).list_shortages([SMALL], [20_001], 3) == ()
@@ -191,7 +191,7 @@ def test_check_says_what_a_commit_would_and_changes_nothing(node: Node, probe: S
     assert Onboarding.objects.get().generation == generation
 
 
-def test_what_was_taken_before_counts_however_much_it_is(node: Node) -> None:
+def test_all_deducted_demands_count_in_later_checks(node: Node) -> None:
     fitting = CapacityChecker(node)
     portion = [Resources(0, 1, 1, (Gpu(vram_bytes=GIB // 5),))]
     for number in range(100):
@@ -205,7 +205,7 @@ def test_what_was_taken_before_counts_however_much_it_is(node: Node) -> None:
     assert (reason.check, reason.needed) == ("cpu", "2.5 cores")
 
 
-def test_a_machine_that_offers_nothing_says_so() -> None:
+def test_node_that_is_not_onboarded_reports_that_reason() -> None:
     node = make_node("bare", onboard=False)
     assert CapacityChecker(node).list_shortages([SMALL])[0].message == "machine is not onboarded"
     assert ledger.ledger(node).free == Resources()

@@ -37,12 +37,12 @@ def test_the_range_is_clamped_to_legal_ports() -> None:
 
 
 @given(st.sets(st.integers(1, 65_535), max_size=50), st.integers(1, 65_535), st.integers(0, 300))
-def test_the_free_ones_are_counted_as_they_are_listed(held: set[int], low: int, more: int) -> None:
+def test_free_port_count_matches_free_port_list(held: set[int], low: int, more: int) -> None:
     allowed = PortRange(low, low + more)
     assert allowed.count_free(list(held)) == len(allowed.list_free(held))
 
 
-def test_five_and_then_three_of_a_hundred() -> None:
+def test_successive_requests_get_distinct_ports_in_range() -> None:
     allowed, held = PortRange(8000, 8100), set[int]()
     first, second = take(5, allowed, held), take(3, allowed, held)
     assert len(set(first) | set(second)) == 8
@@ -56,7 +56,7 @@ def test_a_range_of_exactly_n_serves_n_and_no_more() -> None:
         take(1, allowed, held)
 
 
-def test_too_few_leaves_the_rest_free() -> None:
+def test_failed_request_leaves_remaining_ports_free() -> None:
     allowed, held = PortRange(8000, 8005), set[int]()
     take(4, allowed, held)
     with pytest.raises(Refusal, match="failed to allocate 3 ports: 2 of"):
@@ -64,12 +64,12 @@ def test_too_few_leaves_the_rest_free() -> None:
     assert len(allowed.list_free(held)) == 2
 
 
-def test_no_ports_at_all_cannot_be_drawn() -> None:
+def test_request_for_zero_ports_is_refused() -> None:
     with pytest.raises(Refusal, match="cannot allocate 0 ports"):
         take(0, PortRange(8000, 8005), set())
 
 
-def test_every_reason_is_given_at_once() -> None:
+def test_all_port_conflicts_are_reported_together() -> None:
     reasons = list_static_port_conflicts(
         [80, 8001, 8002, 8003, 8003, 8004],
         allocation_id="mine",
@@ -86,7 +86,7 @@ def test_every_reason_is_given_at_once() -> None:
 
 
 @given(st.integers(1, 20), st.sets(st.integers(8000, 8020)), st.sets(st.integers(8000, 8020)), st.integers())
-def test_a_draw_is_free_distinct_and_fails_only_when_it_must(
+def test_dynamic_ports_are_free_and_distinct_unless_too_few_remain(
     count: int, held: set[int], busy: set[int], seed: int
 ) -> None:
     allowed = PortRange(8000, 8020)
@@ -103,7 +103,7 @@ def test_a_draw_is_free_distinct_and_fails_only_when_it_must(
         assert set(ports) <= usable
 
 
-def test_draws_are_random_over_the_whole_range() -> None:
+def test_dynamic_ports_are_spread_over_the_whole_range() -> None:
     allowed = PortRange(16_384, 65_535)
     drawn = [
         choose_dynamic_ports(1, held=(), busy=nothing_busy, allowed=allowed, random=RANDOM)[0]
@@ -114,7 +114,7 @@ def test_draws_are_random_over_the_whole_range() -> None:
 
 
 @given(st.text(min_size=1), st.integers(1, 60_000), st.integers(0, 5_000))
-def test_a_name_leads_to_the_same_port_while_that_is_free(name: str, low: int, more: int) -> None:
+def test_name_maps_to_the_same_port_while_it_is_free(name: str, low: int, more: int) -> None:
     allowed = PortRange(low, low + more)
 
     def drawn(held: set[int], seed: int) -> int:
@@ -154,12 +154,12 @@ def test_the_owner_sets_the_ranges(preferences: dict[str, str], own: bool, named
 
 
 @pytest.mark.parametrize("text", ["", "a-b", "0-10", "20-10", "1-65536", "-5"])
-def test_what_is_no_range_is_refused(text: str) -> None:
+def test_invalid_port_range_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="no range of ports"):
         PortRange.parse(text)
 
 
-def test_the_port_of_a_site_on_this_machine() -> None:
+def test_port_is_extracted_from_a_local_site_address() -> None:
     here = ("127.0.0.1", "[::1]", "10.0.0.7")
     assert extract_local_port("http://127.0.0.1:8765", here) == 8765
     assert extract_local_port("https://[::1]:8443/path#sha256=ab", here) == 8443

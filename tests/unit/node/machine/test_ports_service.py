@@ -38,7 +38,7 @@ def test_a_reserved_port_can_be_reserved_again_after_release(node: Node) -> None
     assert ports.get_allocation("b") == [8081]
 
 
-def test_a_refused_list_changes_nothing_and_frees_nobody_elses_port(node: Node) -> None:
+def test_refused_request_changes_no_port_reservation(node: Node) -> None:
     ports = allocator(node, 8000, 8100)
     ports.allocate_ports("other", [8001])
     with pytest.raises(Refusal, match="cannot allocate port 8001: port 8001 is already reserved"):
@@ -47,7 +47,7 @@ def test_a_refused_list_changes_nothing_and_frees_nobody_elses_port(node: Node) 
     assert not ports.allocated([8000])
 
 
-def test_the_same_allocation_asking_again_adds_and_releases_all(node: Node) -> None:
+def test_second_request_adds_ports_and_release_frees_all(node: Node) -> None:
     ports = allocator(node, 8000, 8100)
     ports.allocate_ports("a", [8001])
     ports.allocate_ports("a", [8001, 8002])
@@ -65,7 +65,7 @@ def test_ports_available_counts_the_range(node: Node) -> None:
     assert ports.ports_available(2)
 
 
-def test_four_of_six_and_then_three_fails_and_leaves_two(node: Node) -> None:
+def test_request_for_too_many_ports_reserves_none(node: Node) -> None:
     ports = allocator(node, 8000, 8005)
     ports.allocate_random("a", 4)
     with pytest.raises(Refusal, match="failed to allocate 3 ports"):
@@ -85,19 +85,17 @@ def test_ports_busy_on_the_host_are_refused_and_not_drawn(
     assert ports.allocate_random("a", 1) == [8002]
 
 
-def test_two_nodes_hold_the_same_port_without_each_other(node: Node) -> None:
+def test_two_nodes_reserve_the_same_port_independently(node: Node) -> None:
     allocator(node, 8000, 8005).allocate_ports("a", [8000])
     allocator(make_node("other"), 8000, 8005).allocate_ports("b", [8000])
 
 
-def test_no_static_ports_is_no_request(node: Node) -> None:
+def test_empty_static_port_list_reserves_nothing(node: Node) -> None:
     allocator(node, 8000, 8005).allocate_ports("a", [])
     assert not allocator(node, 8000, 8005).list_held_ports()
 
 
-def test_ports_of_sites_on_this_machine_are_given_to_nobody(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_ports_of_local_sites_are_never_allocated(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "site_ports", lambda: {8000: "the web server of this site"})
     Peer.objects.create(did="did:key:z1", name="second", used_address="http://127.0.0.1:8001", via="hello")
     Peer.objects.create(did="did:key:z2", name="remote", used_address="http://192.0.2.7:8002", via="hello")
@@ -113,9 +111,7 @@ def person(name: str) -> Identity:
     return Identity.objects.create(did=f"did:key:z{name}", kind=Identity.Kind.USER, name=name)
 
 
-def test_what_holds_a_port_is_named_only_to_who_may_see_it(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_port_holder_is_shown_only_to_authorized_users(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", StillProbe(busy=frozenset({8002})))
     monkeypatch.setattr(OUTSIDE, "port_holder", lambda port, names: "the process nginx (812)")
     ann, bob = person("ann"), person("bob")

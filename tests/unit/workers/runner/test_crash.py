@@ -71,7 +71,7 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.timeout(0 if "DMS_CRASH_LIVES" in os.environ else 600)
-def test_killed_at_every_step_nothing_acknowledged_is_lost(
+def test_crash_at_any_step_loses_no_acknowledged_change(
     site: Site, capsys: pytest.CaptureFixture[str]
 ) -> None:
     hit: Counter[str] = Counter()
@@ -99,7 +99,7 @@ def test_killed_at_every_step_nothing_acknowledged_is_lost(
 
 
 @pytest.mark.django_db(transaction=True)
-def test_after_a_restart_of_the_engine_a_service_waits_for_what_it_depends_on(site: Site) -> None:
+def test_service_waits_for_dependencies_after_engine_restart(site: Site) -> None:
     site.submit(world.ensemble({"base": part(), "app": part(depends_on=["base"])}))
     for _ in range(3):
         site.sweep()
@@ -115,7 +115,7 @@ def test_after_a_restart_of_the_engine_a_service_waits_for_what_it_depends_on(si
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(("name", "said"), [("shop", "here.db of shop"), ("other", "another deployment")])
-def test_a_new_version_waits_until_the_one_before_has_left_its_volume(
+def test_new_version_waits_until_previous_version_releases_its_volume(
     site: Site, name: str, said: str
 ) -> None:
     volume = {"type": "local", "src": "rows", "mount_destination": "/rows"}

@@ -24,7 +24,7 @@ DRAINS = {"drain_period": "5m"}
 
 
 @pytest.mark.django_db
-def test_a_deployment_has_ended_once_the_last_of_its_executions_is_removed(
+def test_deployment_ends_after_its_last_execution_is_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node = world.make_node()
@@ -63,7 +63,7 @@ def test_a_deployment_has_ended_once_the_last_of_its_executions_is_removed(
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("ended_meanwhile", [False, True])
-def test_the_end_of_an_execution_cleans_up_only_if_the_deployment_has_ended_before_its_removal(
+def test_removal_triggers_cleanup_only_if_deployment_already_ended(
     monkeypatch: pytest.MonkeyPatch, ended_meanwhile: bool
 ) -> None:
     deployment = world.submit(
@@ -98,7 +98,7 @@ def running(kind="task", **execution):
 
 
 @pytest.mark.django_db
-def test_a_task_that_had_completed_when_its_stop_came_is_not_done_again(monkeypatch):
+def test_task_completed_before_its_stop_is_not_rerun(monkeypatch):
     row = running()
     Allocation.objects.update(desired=states.Desired.RETIRE)
     ended = Execution(
@@ -114,7 +114,7 @@ def test_a_task_that_had_completed_when_its_stop_came_is_not_done_again(monkeypa
 
 
 @pytest.mark.django_db
-def test_a_kill_hurries_a_stop_that_is_under_way(monkeypatch):
+def test_kill_interrupts_a_graceful_stop(monkeypatch):
     row, killed = running("service"), []
     Allocation.objects.update(desired=states.Desired.STOP)
     executor = SimpleNamespace(kill=lambda execution_id, *_: killed.append(execution_id))
@@ -137,7 +137,7 @@ def test_a_kill_hurries_a_stop_that_is_under_way(monkeypatch):
         ("retire", {}, DesiredAction.STOP),
     ],
 )
-def test_only_a_retired_service_gets_the_lane_of_those_that_drain(desired, execution, wish):
+def test_only_retired_services_use_the_drain_lane(desired, execution, wish):
     row = running("service", **execution)
     Allocation.objects.update(desired=desired)
     assert [one.wish for one in list_node_assignments(row.node_id, (), timezone.now())] == [wish]

@@ -95,7 +95,7 @@ class Bench:
         return Allocation.objects.get()
 
 
-def test_it_is_asked_in_its_interval_and_written_on_change() -> None:
+def test_checks_run_at_their_interval_and_changes_are_stored() -> None:
     bench = Bench()
     assert (bench.row.health, bench.turn(), bench.row.health) == ("starting", 1, "healthy")
     assert bench.row.health_detail.startswith("exit code 0 after ")
@@ -107,7 +107,7 @@ def test_it_is_asked_in_its_interval_and_written_on_change() -> None:
     assert DeploymentEvent.objects.filter(kind="health").count() == 1
 
 
-def test_failures_in_a_row_end_it_and_one_does_not() -> None:
+def test_only_consecutive_failures_kill_the_allocation() -> None:
     bench = Bench()
     bench.turn()
     bench.engine.code = 1
@@ -128,7 +128,7 @@ def test_failures_in_a_row_end_it_and_one_does_not() -> None:
     assert DeploymentEvent.objects.filter(kind="health").last().text.startswith("here.a0 is healthy again")  # type: ignore[union-attr]
 
 
-def test_one_that_is_to_be_kept_is_unhealthy_until_it_is_well() -> None:
+def test_kept_allocation_stays_unhealthy_until_a_check_passes() -> None:
     bench = Bench(on_unhealthy="keep")
     bench.engine.code = 1
     while bench.row.health != "unhealthy":
@@ -139,7 +139,7 @@ def test_one_that_is_to_be_kept_is_unhealthy_until_it_is_well() -> None:
     assert (bench.row.health, Deployment.objects.get().status) == ("healthy", "Running")
 
 
-def test_an_engine_that_does_not_answer_says_nothing_about_the_allocation() -> None:
+def test_unreachable_engine_does_not_change_health() -> None:
     bench = Bench()
     bench.turn()
     bench.engine.fault = ExecutorError(Cause.ENGINE_UNREACHABLE, "no engine socket", transient=True)
@@ -149,7 +149,7 @@ def test_an_engine_that_does_not_answer_says_nothing_about_the_allocation() -> N
     assert "no engine socket" in bench.row.health_detail
 
 
-def test_a_restarted_worker_goes_on_counting() -> None:
+def test_failure_count_survives_worker_restart() -> None:
     bench = Bench()
     bench.turn()
     bench.engine.code = 1
@@ -163,7 +163,7 @@ def test_a_restarted_worker_goes_on_counting() -> None:
 @pytest.mark.parametrize(
     "changes", [{"desired": "stop"}, {"status": "stopped"}, {"attempt": 2, "status": "pending"}]
 )
-def test_what_stops_is_neither_asked_nor_ended(changes: dict[str, Any]) -> None:
+def test_stopping_allocation_is_neither_checked_nor_killed(changes: dict[str, Any]) -> None:
     bench = Bench()
     bench.turn()
     bench.engine.code = 1
@@ -176,7 +176,7 @@ def test_what_stops_is_neither_asked_nor_ended(changes: dict[str, Any]) -> None:
     assert bench.turn(10) == 0
 
 
-def test_a_new_attempt_begins_anew() -> None:
+def test_new_attempt_resets_health() -> None:
     bench = Bench()
     bench.turn()
     Allocation.objects.update(attempt=2, execution_id="second", status="pending")
@@ -188,7 +188,7 @@ def test_a_new_attempt_begins_anew() -> None:
     assert bench.row.health == "healthy"
 
 
-def test_nothing_is_asked_while_the_rows_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_check_runs_while_the_database_is_unreadable(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench()
     bench.turn()
 
@@ -204,7 +204,7 @@ def test_nothing_is_asked_while_the_rows_cannot_be_read(monkeypatch: pytest.Monk
     assert bench.turn(10) == 1
 
 
-def test_a_note_that_the_database_does_not_take_is_written_after_the_next_answer(
+def test_failed_health_write_is_retried_after_the_next_check(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     bench = Bench()
@@ -220,7 +220,7 @@ def test_a_note_that_the_database_does_not_take_is_written_after_the_next_answer
     assert bench.row.health == "healthy"
 
 
-def test_one_owners_checks_leave_hands_for_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_owner_cannot_use_all_check_threads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", None)  # or the machine would need 15 GiB of free memory
     bench = Bench(count=30, owners=2)
     bench.runner.dispatch_due_checks()
@@ -231,7 +231,7 @@ def test_one_owners_checks_leave_hands_for_the_others(monkeypatch: pytest.Monkey
     assert bench.turn() == 0
 
 
-def test_with_nothing_to_check_it_rests_until_something_starts() -> None:
+def test_idle_runner_sleeps_until_an_allocation_starts() -> None:
     bench = Bench()
     Allocation.objects.update(status=Allocation.Status.PENDING)
     assert bench.turn() == 0

@@ -64,7 +64,7 @@ def said(answer: bytes) -> socket.socket:
     st.sampled_from(["http", "tcp"]),
     st.sampled_from(["", "hello"]),
 )
-def test_every_answer_gets_a_verdict(
+def test_any_response_yields_a_check_result(
     monkeypatch: pytest.MonkeyPatch, answer: bytes, kind: str, value: str
 ) -> None:
     monkeypatch.setattr(module, "connect_to_execution", lambda *_: said(answer))
@@ -84,7 +84,7 @@ def test_every_answer_gets_a_verdict(
 @pytest.mark.parametrize(
     "address", ["", "127.0.0.1", "::1", "0.0.0.0", "169.254.169.254", "224.0.0.1", "web", "10.1"]
 )
-def test_addresses_that_are_nobodys_own(address: str) -> None:
+def test_addresses_of_no_allocation_are_rejected(address: str) -> None:
     with pytest.raises(ForeignAddressError):
         require_local_bridge(address)
 
@@ -95,7 +95,7 @@ LOOK = (
 )
 
 
-def test_a_bridge_is_known_in_a_network_namespace_whose_links_sys_does_not_show() -> None:
+def test_bridge_is_detected_when_sysfs_shows_another_namespace() -> None:
     require("root")
     steps = (
         "ip link add br9 type bridge",

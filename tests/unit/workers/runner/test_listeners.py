@@ -20,7 +20,7 @@ def test_a_real_listener_is_found_and_its_connections_are_not() -> None:
         assert find_loopback_only_address(tables, client.getsockname()[1]) == ""
 
 
-def test_a_port_that_also_listens_elsewhere_is_not_blamed() -> None:
+def test_port_with_another_listener_is_not_reported_as_loopback_only() -> None:
     def table(*addresses: str) -> str:
         words = ((socket.inet_pton(socket.AF_INET6, one)) for one in addresses)
         printed = ("".join(f"{word:08X}" for word in memoryview(one).cast("I")) for one in words)

@@ -45,7 +45,7 @@ def situations(draw) -> tuple[list[Assignment], frozenset[str]]:
 
 
 @given(situations(), st.randoms(use_true_random=False))
-def test_all_that_is_due_is_done_once_and_within_the_limits(situation, chance):
+def test_each_due_action_runs_once_within_lane_limits(situation, chance):
     assignments, ended = situation
     left, in_progress, now, begun = list(assignments), list[NodeAction](), NOW, Counter()
     while True:
@@ -80,7 +80,7 @@ def test_all_that_is_due_is_done_once_and_within_the_limits(situation, chance):
 
 
 @given(situations())
-def test_starts_that_hang_delay_no_stop_and_no_end(situation):
+def test_hanging_starts_do_not_delay_stops_or_collection(situation):
     assignments, ended = situation
     hanging = [
         make_assignment(f"pull{number}", DesiredAction.START, deployment_id="big") for number in range(9)
@@ -100,7 +100,7 @@ def test_starts_that_hang_delay_no_stop_and_no_end(situation):
     assert beside == alone
 
 
-def test_copies_that_drain_delay_no_stop_and_no_end():
+def test_draining_replicas_do_not_delay_stops_or_collection():
     draining = [
         NodeAction(ActionKind.DRAIN, make_assignment(f"old{number}", DesiredAction.DRAIN, running=True))
         for number in range(2)
@@ -114,7 +114,7 @@ def test_copies_that_drain_delay_no_stop_and_no_end():
     assert step.to_start == [NodeAction(ActionKind.COLLECT, crashed), NodeAction(ActionKind.STOP, stopped)]
 
 
-def test_one_person_leaves_room_for_the_next():
+def test_one_user_cannot_fill_the_start_lane():
     many = [make_assignment(f"a{number}", DesiredAction.START) for number in range(9)]
     step = reconcile_node(
         [*many, make_assignment("b", DesiredAction.START, holder=("bob",))], NodeState(limits=LIMITS), NOW
@@ -122,7 +122,7 @@ def test_one_person_leaves_room_for_the_next():
     assert [action.subject for action in step.to_start] == ["a0", "a1", "b"]
 
 
-def test_a_start_is_cancelled_when_the_site_wants_a_stop_or_has_forgotten_it():
+def test_start_is_cancelled_when_instance_is_stopped_or_unassigned():
     stopped, forgotten, wanted = (
         NodeAction(ActionKind.START, make_assignment(key, DesiredAction.START)) for key in "abc"
     )
@@ -131,7 +131,7 @@ def test_a_start_is_cancelled_when_the_site_wants_a_stop_or_has_forgotten_it():
     assert (step.to_start, step.to_cancel) == ([], [stopped, forgotten])
 
 
-def test_a_restart_waits_for_the_end_of_what_it_depends_on():
+def test_restart_waits_until_ended_dependency_is_collected():
     app, base = (
         make_assignment("app", DesiredAction.START, level=1, restarting=True),
         make_assignment("base", DesiredAction.RUN, due_at=None),
@@ -141,13 +141,13 @@ def test_a_restart_waits_for_the_end_of_what_it_depends_on():
     assert not reconcile_node([app, base], NodeState(limits=LIMITS, in_progress=step.to_start), NOW).to_start
 
 
-def test_the_pause_of_a_start_does_not_hold_for_its_stop():
+def test_postponed_start_does_not_delay_a_stop():
     node = NodeState(limits=LIMITS, paused={(ActionKind.START, "a"): NOW + SECOND})
     waits = reconcile_node([make_assignment("a", DesiredAction.START)], node, NOW)
     assert (waits.to_start, waits.next_at) == ([], NOW + SECOND)
     assert reconcile_node([make_assignment("a", DesiredAction.STOP)], node, NOW).to_start
 
 
-def test_the_step_loads_no_django():
+def test_reconcile_module_does_not_import_django():
     program = "import sys, workers.runner.reconcile; sys.exit('django' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=False).returncode == 0

@@ -60,7 +60,7 @@ def running(node: Node, executor: str = "process") -> Allocation:
     return allocation
 
 
-def test_percents_come_from_two_readings_and_the_first_sample_stays() -> None:
+def test_cpu_percent_needs_two_readings_and_first_sample_is_kept() -> None:
     node = world.make_node()
     allocation = running(node)
     measuring = samples.Sampler(node, {"process": Counting()})  # type: ignore[dict-item]
@@ -75,7 +75,7 @@ def test_percents_come_from_two_readings_and_the_first_sample_stays() -> None:
     assert (first.kept, first.attempt, third.rx_bytes) == (True, 1, 15)
 
 
-def test_an_executor_that_hangs_costs_the_others_nothing() -> None:
+def test_hanging_executor_does_not_lose_samples_of_others() -> None:
     node = world.make_node()
     running(node, "docker")
     mine = running(node)
@@ -84,7 +84,7 @@ def test_an_executor_that_hangs_costs_the_others_nothing() -> None:
     assert AllocationSample.objects.get().allocation_id == mine.pk
 
 
-def test_what_has_ended_is_not_measured_and_forgotten() -> None:
+def test_ended_allocations_are_no_longer_sampled_or_tracked() -> None:
     node = world.make_node()
     allocation = running(node)
     measuring = samples.Sampler(node, {"process": Counting()})  # type: ignore[dict-item]
@@ -94,7 +94,7 @@ def test_what_has_ended_is_not_measured_and_forgotten() -> None:
     assert measuring._previous_readings == {}
 
 
-def test_the_gpus_that_it_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sample_includes_usage_of_granted_gpus(monkeypatch: pytest.MonkeyPatch) -> None:
     """Against a stand-in for NVML: no GPU exists on a test machine."""
     node = world.make_node()
     allocation = running(node)
@@ -127,7 +127,7 @@ class Hungry(Counting):
         self.killed.append(f"{cause}: {detail}")
 
 
-def test_who_uses_more_than_the_node_offers_ends_but_not_for_what_the_kernel_takes_back(
+def test_memory_eviction_ignores_reclaimable_cache(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node = world.make_node()
