@@ -146,7 +146,7 @@ def deliver_posted_envelope(command: str, body: bytes, address: str) -> tuple[in
             hint="leave `to` empty and set opt.topic",
             error="message is not a broadcast message",
         )
-    reply = receive(envelope, remote_addr=address, refusal_limiter=REFUSAL_LIMITER)
+    reply = receive(envelope, remote_addr=address, patience=REFUSAL_LIMITER)
     if command == "send":
         return 200, b'{"message":"message sent"}'
     if command == "broadcast":

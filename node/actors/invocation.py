@@ -81,14 +81,14 @@ def invoke(
 
 
 def receive(
-    data: bytes | Envelope, *, remote_addr: str = "", refusal_limiter: RefusalLimiter | None = None
+    data: bytes | Envelope, *, remote_addr: str = "", patience: RefusalLimiter | None = None
 ) -> Envelope | None:
     """Handle one signed envelope, as bytes or parsed. Return the signed reply, or None when the sender wants none.
 
     Raise Refusal when no reply is possible: the bytes are no envelope, it is for another node, its sender has not
     signed it, or the sender wants no reply. Any other refusal becomes the signed reply.
 
-    `refusal_limiter` counts every refusal before authorization against `remote_addr`, whether it is raised or sent
+    `patience` counts every refusal before authorization against `remote_addr`, whether it is raised or sent
     as a reply. Raise Refusal `too_many_refusals` above the limit.
     """
-    return get_local_actor().receive(data, remote_addr=remote_addr, refusal_limiter=refusal_limiter)
+    return get_local_actor().receive(data, remote_addr=remote_addr, refusal_limiter=patience)

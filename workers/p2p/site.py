@@ -86,7 +86,7 @@ class SiteCalls:
         """Handle an envelope that came over a stream. The connection proves which peer sent it."""
         where = f"/p2p/{peer_id}"
         try:
-            reply = receive(data, remote_addr=where, refusal_limiter=self._refusal_limiter)
+            reply = receive(data, remote_addr=where, patience=self._refusal_limiter)
         except Refusal as refusal:
             return SiteResponse(problem=refusal.to_problem())
         except Exception:

@@ -59,7 +59,7 @@ class DeploymentAdvancer:
 
     def _run_round(self, after_s: float) -> None:
         started_at = time.monotonic() + after_s
-        due = {}
+        due: dict[str, Context] = {}
         try:
             sleep_unless_stopping(after_s)
             with self._lock:

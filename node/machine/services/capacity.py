@@ -91,7 +91,7 @@ class CapacityChecker:
             )
             self._free_without_queue = capacity.view, capacity.headroom
             self._free = self._free_without_queue
-            reserved_ports = PortAllocator(node, non_concurrent=capacity.non_concurrent).list_held_ports()
+            reserved_ports = PortAllocator(node, apart=capacity.non_concurrent).list_held_ports()
             self._held_ports = reserved_ports | dict.fromkeys(ahead.ports, "queue")
         if ahead.count and capacity.non_concurrent and not empty:
             # The queue cannot use capacity that is free only for this claimant, so set aside from the rest.
@@ -108,7 +108,7 @@ class CapacityChecker:
         """Return the allocator for people of the own site, or for other sites, and how many ports are free for them."""
         key = own, asker.pk if asker else None
         if key not in self._allocators:
-            allocator = PortAllocator(self._node, own=own, asker=asker, non_concurrent=self._non_concurrent)
+            allocator = PortAllocator(self._node, own=own, asker=asker, apart=self._non_concurrent)
             self._allocators[key] = allocator, allocator.ranges.drawn.count_free(self._held_ports)
         return self._allocators[key]
 

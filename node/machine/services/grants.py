@@ -92,7 +92,7 @@ def _reserve_ports(pending: PendingCommit, reasons: list[Reason]) -> dict[str, l
 
     def build_allocator(item: LedgerItem) -> PortAllocator:
         return PortAllocator(
-            pending.node, own=item.own, asker=pending.owner, non_concurrent=non_concurrent | item.shares
+            pending.node, own=item.own, asker=pending.owner, apart=non_concurrent | item.shares
         )
 
     ports: dict[str, list[int]] = {item.allocation_id: [] for item in pending.items}
@@ -115,9 +115,8 @@ def _reserve_ports(pending: PendingCommit, reasons: list[Reason]) -> dict[str, l
                     item.allocation_id, item.dynamic_ports, item.port_names, former
                 )
                 ports[item.allocation_id] += chosen_ports
-                ports_by_names[item.port_names, previous_ports] = ports_by_names[item.port_names, ()] = (
-                    chosen_ports
-                )
+                ports_by_names[item.port_names, previous_ports] = chosen_ports
+                ports_by_names[item.port_names, ()] = chosen_ports
     return ports
 
 

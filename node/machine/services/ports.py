@@ -86,7 +86,7 @@ class PortAllocator:
     A unique constraint resolves races: if two transactions pick the same port, one is refused and reserves nothing.
     Refusals name a port's holder only if `asker` may see it.
 
-    `non_concurrent` has the allocations that never run at the same time as the new ones, or that share ports with
+    `apart` has the allocations that never run at the same time as the new ones, or that share ports with
     them. Their ports count as free and are reserved with `heir` set; `transfer_ports_to_heirs` then picks the
     holder.
     """
@@ -99,14 +99,14 @@ class PortAllocator:
         random: Random | None = None,
         own: bool = False,
         asker: Identity | None = None,
-        non_concurrent: frozenset[str] = frozenset(),
+        apart: frozenset[str] = frozenset(),
     ) -> None:
         self.node = node
         self.ranges = PortRanges(allowed, allowed) if allowed else resolve_port_ranges(node, own=own)
         self.random = random or SystemRandom()
         self._own = own
         self._asker = asker
-        self._non_concurrent = non_concurrent
+        self._non_concurrent = apart
 
     def allocate_ports(self, allocation_id: str, ports: Sequence[int]) -> None:
         """Reserve all of `ports` for the allocation, or reserve none and raise Refusal with every reason."""

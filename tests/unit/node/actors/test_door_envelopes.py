@@ -239,7 +239,7 @@ def test_every_refusal_of_a_stranger_counts_against_their_address(here):
     stranger, friend = Sender(), Sender().trusted()
 
     def ask(envelope):
-        return receive(envelope, remote_addr="192.0.2.1", refusal_limiter=refusal_limiter)
+        return receive(envelope, remote_addr="192.0.2.1", patience=refusal_limiter)
 
     good = friend.message(here.handle, "/test/echo", {"Text": "x"})
     assert content(ask(good)) == {"Text": "x"}
