@@ -70,7 +70,7 @@ def test_a_message_is_answered_over_either_transport(way):
 def test_what_is_sent_without_a_question_has_arrived_when_it_returns(hosts):
     here, there = hosts
     before = len(there.seen)
-    assert here.carry(there.addresses[0], here.envelope(there.handle, reply=False), "send") == b"{}"
+    assert here.send_envelope(there.addresses[0], here.envelope(there.handle, reply=False), "send") == b"{}"
     assert len(there.seen) == before + 1
 
 
@@ -79,7 +79,7 @@ def test_a_refusal_is_heard_in_its_own_words(hosts):
     there.refuse["/no"] = Refusal("not_today", "come tomorrow", status=409, hint="at noon")
     for reply in (True, False):
         with pytest.raises(RefusedThere) as fault:
-            here.carry(there.addresses[0], here.envelope(there.handle, "/no", reply=reply), "invoke")
+            here.send_envelope(there.addresses[0], here.envelope(there.handle, "/no", reply=reply), "invoke")
         assert (fault.value.code, fault.value.hint) == ("not_today", "at noon")
         assert "come tomorrow" in fault.value.detail
 
@@ -89,16 +89,16 @@ def test_nobody_sends_for_others(hosts):
     document = json.loads(here.envelope(there.handle))
     document["from"]["addr"]["host"] = PrivateKey.generate().public.peer_id()
     with pytest.raises(RefusedThere, match="the message is from"):
-        here.carry(there.addresses[0], json.dumps(document).encode())
+        here.send_envelope(there.addresses[0], json.dumps(document).encode())
 
 
 def test_a_large_message_passes_and_a_larger_one_does_not(hosts):
     here, there = hosts
     large = here.envelope(there.handle, payload={"x": "y" * 700_000})
     assert len(large) > 900_000
-    assert Envelope.parse(here.carry(there.addresses[0], large))
+    assert Envelope.parse(here.send_envelope(there.addresses[0], large))
     with pytest.raises(Refusal, match="message too large"):
-        here.carry(there.addresses[0], here.envelope(there.handle, payload={"x": "y" * 900_000}))
+        here.send_envelope(there.addresses[0], here.envelope(there.handle, payload={"x": "y" * 900_000}))
 
 
 def test_every_failure_says_its_step(hosts):
@@ -112,23 +112,23 @@ def test_every_failure_says_its_step(hosts):
         (f"/p2p/{somebody}", "resolve"),
     ):
         with pytest.raises(Unreachable) as fault:
-            here.carry(place, here.envelope(there.handle), timeout_s=5.0)
+            here.send_envelope(place, here.envelope(there.handle), timeout_s=5.0)
         assert (fault.value.step, fault.value.again) == (step, True), fault.value.detail
     document = json.loads(here.envelope(there.handle))
     document["to"]["addr"]["inbox"] = "nobody"
     with pytest.raises(Unreachable) as fault:
-        here.carry(there.addresses[0], json.dumps(document).encode())
+        here.send_envelope(there.addresses[0], json.dumps(document).encode())
     assert fault.value.step == "protocol"
 
 
 def test_a_search_for_an_address_that_takes_too_long_is_not_taken_for_a_silent_peer(hosts):
     here, there = hosts
-    here.carry(there.addresses[0], here.envelope(there.handle))
+    here.send_envelope(there.addresses[0], here.envelope(there.handle))
     # Where nobody can be asked, a search is over at once.
     wait_for(lambda: here.look("dht"))
     nobody = f"/p2p/{PrivateKey.generate().public.peer_id()}"
     with pytest.raises(Unreachable, match="no address of it was found in") as fault:
-        here.carry(nobody, here.envelope(there.handle), connect_s=0.001)
+        here.send_envelope(nobody, here.envelope(there.handle), connect_s=0.001)
     assert fault.value.step == "resolve"
 
 

@@ -40,7 +40,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
 def answers(host, other):
-    reply = Envelope.parse(other.carry(host.addresses[0], other.envelope(host.handle)))
+    reply = Envelope.parse(other.send_envelope(host.addresses[0], other.envelope(host.handle)))
     reply.verify()
     return reply.sender == host.handle
 
