@@ -148,13 +148,13 @@ def _storm(world: World, made: Plan, report: Report) -> None:
             world.said(f"round {number + 1}")
             begun = time.monotonic()
             steps: list[tuple[float, Callable[[], None]]] = [
-                (submission.at_s, lambda deployment=submission: submitter.begin(deployment))  # type: ignore[misc]
+                (submission.at_s, lambda submission=submission: submitter.begin(submission))  # type: ignore[misc]
                 for submission in part.submissions
             ]
             steps += [
-                (injection.at_s, lambda submission=injection: world.inject(submission))
+                (injection.at_s, lambda injection=injection: world.inject(injection))  # type: ignore[misc]
                 for injection in part.injections
-            ]  # type: ignore[misc]
+            ]
             for at_s, step in sorted(steps, key=lambda pair: pair[0]):
                 time.sleep(max(0.0, begun + at_s - time.monotonic()))
                 step()
@@ -162,7 +162,7 @@ def _storm(world: World, made: Plan, report: Report) -> None:
         submitter.join()
         report.acknowledged = len(submitter.acknowledged)
         world.up()
-        names = {injection.name for injection in made.submissions()}
+        names = {submission.name for submission in made.submissions()}
 
         def wrong() -> list[str]:
             deployments = [
@@ -173,9 +173,9 @@ def _storm(world: World, made: Plan, report: Report) -> None:
         if not until(lambda: not wrong(), timeout_s=SETTLED_S):
             report.faults += wrong()
         report.settled_s = time.monotonic() - quiet
-        for submission in world.all("/deployments/"):
-            if submission["status"] not in {"Completed", "Failed"}:
-                submitter.end(str(submission["id"]))
+        for deployment in world.all("/deployments/"):
+            if deployment["status"] not in {"Completed", "Failed"}:
+                submitter.end(str(deployment["id"]))
         until(lambda: _over(world), timeout_s=SETTLED_S)
         until(lambda: not chaos_checks.left_over(world), timeout_s=90, every_s=3)
         report.faults += chaos_checks.left_over(world)

@@ -60,9 +60,9 @@ def standing(
     plan: Plan, acknowledged: Mapping[str, str], deployments: Iterable[Mapping[str, Any]]
 ) -> list[str]:
     """Say which deployments are not (or not yet) as they must be; everything acknowledged must be there."""
-    right = {deployment.name: deployment.right for deployment in plan.submissions()}
+    right = {submission.name: submission.right for submission in plan.submissions()}
     listed_deployments = list(deployments)
-    keys = {str(submission["id"]) for submission in listed_deployments}
+    keys = {str(deployment["id"]) for deployment in listed_deployments}
     faults = [f"{name} was acknowledged and is lost" for name, key in acknowledged.items() if key not in keys]
     faults += [f"{name} was never acknowledged" for name in right if name not in acknowledged]
     for deployment in listed_deployments:

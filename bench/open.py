@@ -182,7 +182,7 @@ def _first_ms(way: Way) -> float:
 async def _idle_mb(site: BenchSite, host: str, cookie: str) -> float:
     """Return how much memory the web process takes for idle WebSockets."""
     processes = json.loads((site.home / "run" / "processes.json").read_text())["processes"]
-    web = psutil.Process(next(connection["pid"] for connection in processes if connection["name"] == "web"))
+    web = psutil.Process(next(process["pid"] for process in processes if process["name"] == "web"))
 
     async def opened() -> ClientConnection:
         return await connect(
@@ -204,5 +204,5 @@ async def _idle_mb(site: BenchSite, host: str, cookie: str) -> float:
             await held[-1].recv()
         return float(web.memory_full_info().uss - before) / 1e6
     finally:
-        for process in held:
-            await process.close()
+        for connection in held:
+            await connection.close()
