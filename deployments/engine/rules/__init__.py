@@ -1,1 +1,1 @@
-"""The rules that `reconcile` follows. Each looks at the facts, and yields actions."""
+"""The rules that `reconcile` applies. Each is a pure function that reads the facts and yields actions."""

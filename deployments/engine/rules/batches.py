@@ -1,4 +1,4 @@
-"""Groups of instances, so that one action covers all with the same reason."""
+"""Groups instances, so that one action covers all instances that have the same reason."""
 
 from __future__ import annotations
 
@@ -15,15 +15,24 @@ Key = TypeVar("Key", bound=Hashable)
 def group_instances(
     instances: Iterable[Instance], key: Callable[[Instance], Key]
 ) -> dict[Key, tuple[Instance, ...]]:
-    """Return the instances by a key, in their order."""
+    """Group instances by a key, keeping their order."""
     groups: dict[Key, list[Instance]] = {}
     for instance in instances:
         groups.setdefault(key(instance), []).append(instance)
-    return {name: tuple(members) for name, members in groups.items()}
+    return {group_key: tuple(group) for group_key, group in groups.items()}
+
+
+def group_by_reason(
+    instances: Iterable[Instance], find_reason: Callable[[Instance], str]
+) -> dict[str, tuple[Instance, ...]]:
+    """Group instances by their reason for an action. Instances with an empty reason are left out."""
+    groups = group_instances(instances, find_reason)
+    groups.pop("", None)
+    return groups
 
 
 def retire_or_discard(reason: str, instances: Iterable[Instance]) -> Iterator[Action]:
-    """Yield the actions that end instances for good. Those that have only held room are forgotten."""
+    """End instances permanently: discard those that have only reserved capacity, and retire the others."""
     unretired = (instance for instance in instances if not instance.retired)
     for held, group in group_instances(unretired, lambda instance: instance.desired is Desired.HOLD).items():
         yield Discard(reason, group) if held else Retire(reason, group)

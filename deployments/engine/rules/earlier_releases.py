@@ -3,7 +3,7 @@
 `DeploymentFacts.is_prepared` and `engine/update_fit.py` do so, too.
 
 Such a site cannot change a part: it commits, starts, leases and stops all of it at once, and prepares nothing. As an
-orchestrator it expects the same of its provider. docs/upgrade.md calls these parts and jobs *whole*.
+orchestrator it expects the same of its provider. docs/upgrade.md calls such legacy parts and jobs *whole*.
 """
 
 from __future__ import annotations
@@ -23,24 +23,25 @@ EARLIER: Final = "runs an earlier release"
 
 
 def retire_changed_parts(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Retire all of a part that a new version changes, if its site cannot change a part."""
+    """Retire all instances on a legacy site if a new version changes one of them."""
     if facts.update is None and not any(map(facts.is_outdated, facts.active)):
         return
-    nodes = facts.list_ensemble_nodes(facts.missing)
-    for site in dict.fromkeys(
+    changed_nodes = facts.list_ensemble_nodes(facts.missing)
+    changed_sites = dict.fromkeys(
         instance.site
         for instance in facts.active
-        if instance.node in nodes and facts.is_on_legacy_site(instance)
-    ):
+        if instance.node in changed_nodes and facts.is_on_legacy_site(instance)
+    )
+    for site in changed_sites:
         on_site = (
             instance for instance in facts.instances if instance.site == site and instance.desired in WANTED
         )
-        name = facts.parts[site].name
-        yield from retire_or_discard(f"the update is stop-first: {name} {EARLIER}", on_site)
+        site_name = facts.parts[site].name
+        yield from retire_or_discard(f"the update is stop-first: {site_name} {EARLIER}", on_site)
 
 
 def list_refused_instances(facts: DeploymentFacts) -> tuple[Instance, ...]:
-    """Return the instances of the sites that have refused their start, which only such a site does."""
+    """Return the instances whose site has refused to start them. Only a legacy site does that."""
     return tuple(
         instance
         for instance in facts.active
@@ -54,35 +55,30 @@ def find_stop_first_reason(facts: DeploymentFacts, new: Instance) -> str:
 
 
 def find_resume_obstacle(facts: DeploymentFacts, ended: Instance) -> str:
-    """Return why an instance cannot start again where it was, or ""."""
-    if not facts.is_on_legacy_site(ended) or any(
-        instance.site == ended.site and instance.active for instance in facts.live
-    ):
+    """Return why an ended instance cannot start again on its legacy site, or ""."""
+    if not facts.is_on_legacy_site(ended):
         return ""
+    if any(instance.site == ended.site and instance.active for instance in facts.live):
+        return ""  # the site keeps the part while one of its instances runs
     return f"{facts.parts[ended.site].name} {EARLIER}, which has let its part go"
 
 
 def describe_unprepared_sites(facts: DeploymentFacts) -> str:
     """Return why a deployment stops its predecessors without being prepared, or ""."""
-    names = ", ".join(
-        sorted(
-            {
-                facts.parts[instance.site].name
-                for instance in facts.active
-                if facts.is_on_legacy_site(instance)
-            }
-        )
-    )
-    return names and f"the replacement is stop-first: {names} {EARLIER}, which prepares nothing"
+    legacy_instances = filter(facts.is_on_legacy_site, facts.active)
+    site_names = ", ".join(sorted({facts.parts[instance.site].name for instance in legacy_instances}))
+    if not site_names:
+        return ""
+    return f"the replacement is stop-first: {site_names} {EARLIER}, which prepares nothing"
 
 
 def cannot_borrow_capacity(facts: DeploymentFacts) -> bool:
-    """Say whether a predecessor has room that its successor gets only after its end."""
+    """Return whether a predecessor holds capacity that its successor can use only after it has stopped."""
     return any(predecessor.whole for predecessor in facts.predecessors)
 
 
 def stop_blocking_predecessors(facts: DeploymentFacts, unplaced: RoundFailed) -> Iterator[Action]:
-    """Stop the predecessors of a launch that has no place, if they cannot lend it their room."""
+    """Stop the predecessors of an unplaced launch if they cannot lend it their capacity."""
     if unplaced.may_wait and any(
         predecessor.whole and not predecessor.stopping for predecessor in facts.predecessors
     ):
@@ -92,30 +88,30 @@ def stop_blocking_predecessors(facts: DeploymentFacts, unplaced: RoundFailed) ->
 
 
 def list_fully_leased_sites(facts: DeploymentFacts, leased: Iterable[Instance]) -> set[str]:
-    """Return the sites on which one instance that keeps its lease keeps that of all others."""
+    """Return the legacy sites where all instances stay leased: such a site has one lease for the whole part."""
     return {instance.site for instance in leased if facts.is_on_legacy_site(instance) and instance.redeploy}
 
 
 def can_send_volumes(facts: DeploymentFacts, instance: Instance) -> bool:
-    """Say whether the volumes of an instance can leave its site."""
+    """Return whether the volumes of an instance can leave its site."""
     return not facts.is_on_legacy_site(instance)
 
 
 def compute_min_monitoring_s(facts: DeploymentFacts, instance: Instance) -> float:
-    """Return how long an instance has to stay up at least before its update ends.
+    """Return the minimum time that an instance must stay up before its update finishes.
 
-    Release 0.1 reports only that a service runs, which is also true for a moment of one that ends at once.
+    Release 0.1 only reports that a service runs. That is briefly true even of a service that crashes at once.
     """
     return NUMBERS.allocation_up_again_s if facts.is_on_legacy_site(instance) else 0.0
 
 
 def is_legacy_job(facts: DeploymentFacts) -> bool:
-    """Say whether this is a job that fails and ends only as a whole, because its orchestrator expects that."""
+    """Return whether this job has a legacy orchestrator, which expects it to fail and stop as a whole."""
     return facts.job is not None and facts.job.whole
 
 
 def is_job_fenced(facts: DeploymentFacts) -> bool:
-    """Say whether a node that is cut off ends the instances of such a job."""
+    """Return whether a disconnected node stops the instances of a legacy job by itself."""
     return (
         facts.job is not None
         and facts.job.lease_s > 0

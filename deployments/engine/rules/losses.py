@@ -1,7 +1,8 @@
-"""Lost nodes and sites. Silence proves nothing, so only what must have ended by itself is written off.
+"""Handles lost nodes and sites.
 
-A site ends its leased instances when it hears nothing of the orchestrator. A node of this site that is cut off ends
-those with `failure_recovery: redeploy` (`workers.runtime.fencing`). Each side counts on its own clock.
+An unreachable instance may still run. So it is written off (recorded as failed) only once it must have stopped by
+itself. A provider stops its leased instances when it loses contact with the orchestrator. A disconnected node of
+this site stops those with `failure_recovery: redeploy` (`workers.runtime.fencing`). Each side uses its own clock.
 """
 
 from __future__ import annotations
@@ -23,27 +24,30 @@ from node.pages.rules.formats import format_time_span
 
 
 def mark_silent_sites_lost(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Count a site with instances as lost when it has been silent for longer than any lease that it may have."""
+    """Mark a site as lost once it has been silent for longer than any lease that it may hold."""
     started = (instance for instance in facts.live if instance.site and instance.phase is not Phase.HELD)
     for site, instances in group_instances(started, lambda instance: instance.site).items():
         part = facts.parts[site]
-        # Requests for its state renew the lease only if no instance keeps that for ever.
-        lasting = [instance.redeploy for instance in instances if instance.leased]
-        # The plan of the network gives no lease, and it changes just when a site goes silent.
-        has_pending_request = part.observed_generation < part.generation != part.plan_generation
-        starts = has_pending_request or (bool(lasting) and (facts.launching or not any(lasting)))
-        silent = now - part.heard_at
-        listened = now - max(part.heard_at, facts.awake_at or part.heard_at)
-        if part.lost_at is None and listened > compute_lost_timeout(starts=starts, slack=part.slack):
-            reason = f"silent for {format_time_span(silent.total_seconds())}: {part.trouble or 'no reports'}"
-            yield MarkLost(reason, site, part.name)
+        # Status polls renew the lease during the launch, and later only if no instance is leased permanently.
+        leased = [instance for instance in instances if instance.leased]
+        has_permanent_lease = any(instance.redeploy for instance in leased)
+        polls_renew_lease = bool(leased) and (facts.launching or not has_permanent_lease)
+        # A new network plan does not count: it grants no lease, and it changes exactly when a site goes silent.
+        only_plan_changed = part.generation == part.plan_generation
+        has_pending_request = part.observed_generation < part.generation and not only_plan_changed
+        timeout = compute_lost_timeout(starts=has_pending_request or polls_renew_lease, slack=part.slack)
+        # This site could not receive reports while it was stalled itself.
+        listening_since = max(part.heard_at, facts.awake_at or part.heard_at)
+        if part.lost_at is None and now - listening_since > timeout:
+            silence = format_time_span((now - part.heard_at).total_seconds())
+            yield MarkLost(f"silent for {silence}: {part.trouble or 'no reports'}", site, part.name)
 
 
 def write_off_lost_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Write off the instances that cannot run any more on a lost node or site."""
+    """Record as failed the instances on a lost node or site that can no longer be running."""
     for machine, instances in group_instances(facts.live, lambda instance: instance.machine).items():
         if not machine.site:
-            gone = tuple(
+            lost_instances = tuple(
                 instance
                 for instance in instances
                 if is_node_lease_expired(machine.lost_at, now) and _is_fenced(facts, instance)
@@ -52,28 +56,26 @@ def write_off_lost_instances(facts: DeploymentFacts, now: datetime) -> Iterator[
         elif (part := facts.parts[machine.site]).lost_at is None:
             continue
         elif reason := _find_give_up_reason(part, now):
-            gone = instances
+            lost_instances = instances
         else:
-            gone, reason = (
-                tuple(instance for instance in instances if instance.leased),
-                f"{part.name} is lost, and its lease is over",
-            )
-        if gone:
-            yield WriteOff(reason, gone, Cause.NODE_LOST)
+            lost_instances = tuple(instance for instance in instances if instance.leased)
+            reason = f"{part.name} is lost, and its lease is over"
+        if lost_instances:
+            yield WriteOff(reason, lost_instances, Cause.NODE_LOST)
 
 
 def _is_fenced(facts: DeploymentFacts, instance: Instance) -> bool:
-    """Say whether an instance does not run on a node that is cut off. A pinned one does, and waits for its node."""
+    """Return whether an instance cannot be running on a disconnected node. A pinned instance keeps running."""
     if earlier_releases.is_legacy_job(facts):
         return earlier_releases.is_job_fenced(facts)
     return not instance.begun or instance.fenced
 
 
 def _find_give_up_reason(part: PartFacts, now: datetime) -> str:
-    """Return why a lost site is no longer waited for at all, or "".
+    """Return why the engine stops waiting for a lost site, or "".
 
-    A release before 0.5 fails its job at the limit. A later one does not count its own downtime, and only pauses the
-    job, so its work may continue after any silence.
+    A release before 0.5 fails its job at the offline limit. A later release only pauses the job and does not count
+    its own downtime, so its work may resume after a silence of any length.
     """
     if part.lost_at is not None and part.offline_limit_s is None:
         silent_s = (now - part.lost_at).total_seconds() - part.downtime_s

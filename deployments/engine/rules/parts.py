@@ -1,4 +1,4 @@
-"""The parts on other sites: their leases, and their end."""
+"""Lifts the leases of parts on other sites, and releases unused parts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from deployments.rules.states import Desired, PartState
 
 
 def lift_leases(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Take the lease from started instances that the ensemble wants to stay where they are."""
+    """Remove the lease from started instances that are not redeployed when their site is lost."""
     if facts.launching:
         return
     leased = [
@@ -22,22 +22,24 @@ def lift_leases(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
         for instance in facts.active
         if instance.site and instance.leased and instance.desired is Desired.RUN
     ]
-    bound = earlier_releases.list_fully_leased_sites(facts, leased)
-    staying = (instance for instance in leased if instance.site not in bound and not instance.redeploy)
+    fully_leased_sites = earlier_releases.list_fully_leased_sites(facts, leased)
+    staying = (
+        instance for instance in leased if instance.site not in fully_leased_sites and not instance.redeploy
+    )
     if started := tuple(instance for instance in staying if facts.is_confirmed(instance)):
         yield LiftLease("they have started, and do not move if their site is lost", started)
 
 
 def release_unused_parts(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """End the part of each site of which nothing is wanted."""
-    wanted = {instance.site for instance in facts.active}
+    """Release the part on each site that has no active instance."""
+    used_sites = {instance.site for instance in facts.active}
     for site, part in facts.parts.items():
-        if site not in wanted and part.state not in (PartState.REVERTING, PartState.ENDED):
+        if site not in used_sites and part.state not in (PartState.REVERTING, PartState.ENDED):
             yield ReleasePart("nothing is wanted of it", site, part.name)
 
 
 def is_part_end_awaited(part: PartFacts, now: datetime) -> bool:
-    """Say whether the end of a part is still awaited: for a limited time, and for less if its site does not answer."""
+    """Return whether the engine still waits for a part to stop. The timeout is shorter for an unreachable site."""
     if part.state is not PartState.REVERTING or part.stop_asked_at is None:
         return False
     timeout_s = NUMBERS.part_stop_unreachable_s if part.tries else NUMBERS.part_stop_max_s

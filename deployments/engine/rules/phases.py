@@ -1,4 +1,4 @@
-"""The phase of an instance, from its wish and from what its node has reported. docs/engine.md has the table."""
+"""Derives the phase of an instance from its desired state and reported status. docs/engine.md has the table."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from deployments.rules.states import Desired
 
 
 class Phase(StrEnum):
-    """Where an instance is between its commit and its end."""
+    """The stage of an instance's life cycle."""
 
     HELD = "held"
     STANDING_BY = "standing by"
@@ -25,7 +25,7 @@ class Phase(StrEnum):
     RETIRED = "retired"
 
 
-# The phases of each wish: while the instance may run, and once it has ended.
+# For each desired state: the phase while the instance is live, and the phase after it has ended.
 _PHASES_BY_DESIRED: Final = {
     Desired.HOLD: (Phase.HELD, Phase.ABORTED),
     Desired.STANDBY: (Phase.STANDING_BY, Phase.ABORTED),
@@ -43,10 +43,10 @@ RETIRED: Final = frozenset({Phase.RETIRING, Phase.RETIRED})
 
 
 def derive_phase(desired: Desired, *, ended: bool, current: bool, restart_requested: bool) -> Phase:
-    """Return the phase of an instance. `restart_requested`: somebody has asked for an attempt after its last one."""
+    """Return the phase of an instance. `restart_requested` means that a user has requested another attempt."""
     if desired is Desired.RUN and ended and restart_requested:
         return Phase.RESUMING
     if desired is Desired.RUN and not current:
         return Phase.ENDED_BESIDE if ended else Phase.BESIDE
-    before, after = _PHASES_BY_DESIRED[desired]
-    return after if ended else before
+    live_phase, ended_phase = _PHASES_BY_DESIRED[desired]
+    return ended_phase if ended else live_phase

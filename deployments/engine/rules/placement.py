@@ -1,4 +1,4 @@
-"""Finds a place for the allocations that have no instance: bids, then the commit, or else the queue."""
+"""Places allocations that have no instance: requests bids, then commits the winners or waits in the queue."""
 
 from __future__ import annotations
 
@@ -18,29 +18,31 @@ from node.pages.rules.formats import format_count
 
 
 def place_missing_allocations(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Take the next step towards a place for what is missing."""
+    """Yield the next placement action for the missing allocations, depending on the state of the bidding round."""
     names = _list_placeable(facts, now)
     if not names:
         return
-    homes = map_required_machines(facts, facts.list_ensemble_nodes(names))
+    required_machines = map_required_machines(facts, facts.list_ensemble_nodes(names))
     match facts.bidding:
         case None if _can_start_round(facts, now):
-            yield RequestBids("they have no place", names, homes)
+            yield RequestBids("they have no place", names, required_machines)
         case RoundOpen():
-            yield RequestBids("the round is not decided", names, homes)
+            yield RequestBids("the round is not decided", names, required_machines)
         case RoundWon(machines):
-            won = {
+            winners = {
                 node: machine
                 for node, machine in machines.items()
-                if homes.get(node, machine).id == machine.id
+                if required_machines.get(node, machine).id == machine.id
             }
-            if names := tuple(name for name in names if facts.version[name].node in won):
+            if names := tuple(name for name in names if facts.version[name].node in winners):
                 # A commit either resumes instances or creates them. The others follow in the next round.
                 names = tuple(name for name in names if name in facts.returning) or names
-                yield Commit(_describe_winning_bids(won, facts.list_ensemble_nodes(names)), names, won)
+                yield Commit(
+                    _describe_winning_bids(winners, facts.list_ensemble_nodes(names)), names, winners
+                )
         case CommitRefused(detail, lines):
-            again = ", asking for bids again" if facts.launching else ""
-            yield Explain(f"commit refused{again}: {detail}"[:1000], lines)
+            retry_note = ", asking for bids again" if facts.launching else ""
+            yield Explain(f"commit refused{retry_note}: {detail}"[:1000], lines)
         case RoundFailed() if facts.launching:
             yield from _wait_for_capacity(facts, facts.bidding, now)
         case RoundFailed(nodes, lines):
@@ -52,131 +54,151 @@ def _describe_unplaced(facts: DeploymentFacts, nodes: Sequence[str], lines: Sequ
         reason = lines[0]["message"] if lines else "it does not bid"
         return f"{', '.join(paused)} is paused, and waits for its machine: {reason}"
     # Evicted work most likely gets its old machine again, so that machine's reason comes first.
-    evicting = {instance.machine.name for instance in facts.current.values() if instance.interruption}
-    lines = sorted(lines, key=lambda line: line["peer"] not in evicting)
+    evicting_machines = {
+        instance.machine.name for instance in facts.current.values() if instance.interruption
+    }
+    lines = sorted(lines, key=lambda line: line["peer"] not in evicting_machines)
     reason = describe_reason(lines[0]) if lines else "no node bid"
     return f"{', '.join(nodes)} cannot be placed now: {reason}"
 
 
 def _list_placeable(facts: DeploymentFacts, now: datetime) -> tuple[str, ...]:
-    """Return the missing allocations for which a round may begin.
+    """Return the missing allocations for which a bidding round may start.
 
-    One round follows the other. It waits until retired instances have ended, because it may need their room.
+    Rounds never overlap. A round waits until retired instances have stopped, because it may need their capacity.
     """
     if not facts.missing or any(instance.desired is Desired.HOLD for instance in facts.instances):
         return ()
-    answering = (part for part in facts.parts.values() if not (part.lost_at or part.tries or part.refusal))
-    if any(is_part_end_awaited(part, now) for part in answering):
+    responsive_parts = (
+        part for part in facts.parts.values() if not (part.lost_at or part.tries or part.refusal)
+    )
+    if any(is_part_end_awaited(part, now) for part in responsive_parts):
         return ()
-    leaving = {instance.node for instance in facts.list_in_phase(Phase.RETIRING) if instance.current}
-    leaving |= {instance.node for instance in facts.paused.values() if instance.live}
+    stopping_nodes = {instance.node for instance in facts.list_in_phase(Phase.RETIRING) if instance.current}
+    stopping_nodes |= {instance.node for instance in facts.paused.values() if instance.live}
     if facts.move is None:  # a move needs its target first
-        leaving |= {instance.node for instance in facts.due_checkpoints.values() if instance.retired}
-    if leaving and facts.launching:
+        stopping_nodes |= {instance.node for instance in facts.due_checkpoints.values() if instance.retired}
+    if stopping_nodes and facts.launching:
         return ()
-    waiting = replica_groups.list_unplaceable_replicas(facts, leaving, now)
+    blocked_replicas = replica_groups.list_unplaceable_replicas(facts, stopping_nodes, now)
     return tuple(
-        name for name in facts.missing if facts.version[name].node not in leaving and name not in waiting
+        name
+        for name in facts.missing
+        if facts.version[name].node not in stopping_nodes and name not in blocked_replicas
     )
 
 
 def map_required_machines(facts: DeploymentFacts, nodes: tuple[str, ...]) -> dict[str, MachineFacts]:
-    """Return the only machine that is asked for each of these ensemble nodes, where there is one."""
-    return {
-        node: machine
-        for node, machine in (map_former_machines(facts) | _map_current_machines(facts)).items()
-        if node in nodes
-    }
+    """Map each of these ensemble nodes to the only machine that may bid for it, if it is restricted to one."""
+    machines = map_former_machines(facts) | _map_current_machines(facts)
+    return {node: machine for node, machine in machines.items() if node in nodes}
 
 
 def _map_current_machines(facts: DeploymentFacts) -> dict[str, MachineFacts]:
-    """Return the machine of each ensemble node with allocations that stay, or have their new instance already."""
+    """Map ensemble nodes to the machines of their up-to-date or held-back instances."""
     placed = (*facts.paused.values(), *facts.active)
-    homes = {instance.node: instance.machine for instance in placed if not facts.is_outdated(instance)}
-    return {**homes, **facts.held_back_machines}
+    machines = {instance.node: instance.machine for instance in placed if not facts.is_outdated(instance)}
+    return {**machines, **facts.held_back_machines}
 
 
 def map_former_machines(facts: DeploymentFacts) -> dict[str, MachineFacts]:
-    """Return where the ensemble nodes ran that ask their machine first, to keep their addresses and volumes.
+    """Map ensemble nodes to their former machines, which are tried first to keep addresses and volumes.
 
-    Those are the ones that an update replaces as a whole, and otherwise those with a standby to fall back on.
+    During an update, this covers the ensemble nodes that it replaces as a whole. Otherwise it covers those that
+    have a standby to fall back on.
     """
-    update, origins = facts.update, facts.move.origins if facts.move else {}
+    update = facts.update
+    origins = facts.move.origins if facts.move else {}
     if update is None:
-        same, homes = set(facts.covered), {}
+        eligible_nodes = set(facts.covered)
+        former_machines = {}
     elif update.anywhere:
         return {}
     else:
-        places = {wanted.node: wanted.place for wanted in update.other.values()}
-        free = (
+        other_constraints = {wanted.node: wanted.place for wanted in update.other.values()}
+        unpinned = (
             desired for desired in facts.version.values() if not (desired.pinned or desired.node in origins)
         )
-        same = {desired.node for desired in free if places.get(desired.node) == desired.place}
-        homes = dict(origins) if update.back else {}
-    last = sorted(facts.current.values(), key=lambda instance: instance.round)
-    latest = {instance.node: instance.machine for instance in last if instance.node in same}
-    # A standby has taken over without an allocation that was stopped. The place of its volumes decides then.
-    mounting = (
-        instance for instance in last if (wanted := facts.version.get(instance.name)) and wanted.spec.volumes
-    )
-    apart = {
-        instance.node
-        for instance in mounting
-        if latest.get(instance.node, instance.machine).id != instance.machine.id
+        eligible_nodes = {
+            desired.node for desired in unpinned if other_constraints.get(desired.node) == desired.place
+        }
+        former_machines = dict(origins) if update.back else {}
+    oldest_first = sorted(facts.current.values(), key=lambda instance: instance.round)
+    latest_machines = {
+        instance.node: instance.machine for instance in oldest_first if instance.node in eligible_nodes
     }
-    homes |= {node: machine for node, machine in latest.items() if node not in apart}
-    staying = _map_current_machines(facts)
-    return {node: machine for node, machine in homes.items() if node not in staying}
+    # If a standby took over without a stopped allocation, the ensemble node is split. Its volumes then decide.
+    with_volumes = (
+        instance
+        for instance in oldest_first
+        if (wanted := facts.version.get(instance.name)) and wanted.spec.volumes
+    )
+    split_nodes = {
+        instance.node
+        for instance in with_volumes
+        if latest_machines.get(instance.node, instance.machine).id != instance.machine.id
+    }
+    former_machines |= {node: machine for node, machine in latest_machines.items() if node not in split_nodes}
+    current_machines = _map_current_machines(facts)
+    return {node: machine for node, machine in former_machines.items() if node not in current_machines}
 
 
 def choose_nodes_to_ask(facts: DeploymentFacts, nodes: Sequence[str]) -> list[str]:
-    """Return the ensemble nodes of the next round. A round is all or nothing, so paused machines take turns."""
+    """Return the ensemble nodes for the next bidding round.
+
+    A round fails as a whole. So each round covers one machine with paused instances, in rotation, and a machine
+    that refuses does not block the others.
+    """
     awaited_machines = {instance.node: instance.machine.id for instance in facts.returning.values()}
-    machines = list(dict.fromkeys(awaited_machines.get(node) for node in nodes))
-    machine = machines[facts.round % len(machines)]
-    return [node for node in nodes if awaited_machines.get(node) == machine]
+    machine_ids = list(dict.fromkeys(awaited_machines.get(node) for node in nodes))
+    machine_id = machine_ids[facts.round % len(machine_ids)]
+    return [node for node in nodes if awaited_machines.get(node) == machine_id]
 
 
 def _can_start_round(facts: DeploymentFacts, now: datetime) -> bool:
-    """Say whether the next round may begin. The queue has a pace of its own."""
+    """Return whether the next bidding round may start. The queue does its own rate limiting."""
     if facts.asked_at is None:
         return True
     if facts.launching:
-        at_once = facts.queue_wanted or facts.round < NUMBERS.rounds_unpaused
-        return at_once or now >= facts.asked_at + timedelta(seconds=NUMBERS.round_pause_s)
+        skips_pause = facts.queue_wanted or facts.round < NUMBERS.rounds_unpaused
+        return skips_pause or now >= facts.asked_at + timedelta(seconds=NUMBERS.round_pause_s)
     since = facts.update.changed_at if facts.update else facts.changed_at
     return facts.status is not Status.UPDATING or has_backoff_elapsed(facts, since, now)
 
 
 def has_backoff_elapsed(facts: DeploymentFacts, since: datetime, now: datetime) -> bool:
-    """Say whether the pause after a round is over. It grows from `since` on, as a machine may be away for hours."""
+    """Return whether the pause after the last round is over.
+
+    The pause grows with the time after `since`, because a machine may be offline for hours.
+    """
     if facts.asked_at is None or facts.asked_at <= since:
         return True
-    tenth = min((now - since).total_seconds() / 10, NUMBERS.queue_ask_again_max_s)
-    return now >= facts.asked_at + timedelta(seconds=max(NUMBERS.replace_pause_s, tenth))
+    backoff_s = min((now - since).total_seconds() / 10, NUMBERS.queue_ask_again_max_s)
+    return now >= facts.asked_at + timedelta(seconds=max(NUMBERS.replace_pause_s, backoff_s))
 
 
 def _describe_winning_bids(machines: dict[str, MachineFacts], nodes: tuple[str, ...]) -> str:
     names = sorted({machines[node].name for node in nodes})
-    return f"{', '.join(names)} {'bids' if len(names) == 1 else 'bid'} for {format_count(len(nodes), 'node')}"
+    bid_word = "bids" if len(names) == 1 else "bid"
+    return f"{', '.join(names)} {bid_word} for {format_count(len(nodes), 'node')}"
 
 
 def _wait_for_capacity(facts: DeploymentFacts, unplaced: RoundFailed, now: datetime) -> Iterator[Action]:
-    if (action := find_enqueue_action(facts, unplaced, now)) is None:
-        if awaits_late_bids(facts, unplaced, now):
-            yield Explain(f"waiting for the bid of {', '.join(unplaced.late)}", unplaced.lines)
-        return
-    yield from earlier_releases.stop_blocking_predecessors(facts, unplaced)
-    yield action
+    enqueue = find_enqueue_action(facts, unplaced, now)
+    if enqueue is not None:
+        yield from earlier_releases.stop_blocking_predecessors(facts, unplaced)
+        yield enqueue
+    elif awaits_late_bids(facts, unplaced, now):
+        yield Explain(f"waiting for the bid of {', '.join(unplaced.late)}", unplaced.lines)
 
 
 def awaits_late_bids(facts: DeploymentFacts, unplaced: RoundFailed, now: datetime) -> bool:
-    """Say whether a launch waits for a site that is late. That is no refusal, so only the deadline ends the wait."""
+    """Return whether a launch waits for a late bid. That is not a refusal, so only a deadline ends the wait."""
     return bool(unplaced.late) and not has_queue_timed_out(facts, now)
 
 
 def find_enqueue_action(facts: DeploymentFacts, unplaced: RoundFailed, now: datetime) -> Enqueue | None:
-    """Return how a launch without a place waits; None if it does not."""
+    """Return the action that queues an unplaced launch, or None if it may not wait."""
     if has_queue_timed_out(facts, now):
         return None
     reason = format_queue_reason(unplaced.lines)
@@ -192,5 +214,5 @@ def find_enqueue_action(facts: DeploymentFacts, unplaced: RoundFailed, now: date
 
 
 def has_queue_timed_out(facts: DeploymentFacts, now: datetime) -> bool:
-    """Say whether the deployment's time in the queue is over."""
+    """Return whether the deployment's time in the queue is over."""
     return facts.queue_until is not None and now > facts.queue_until

@@ -1,6 +1,7 @@
-"""Moves. A move is an update whose instances are outdated by their place, and whose volumes travel with them.
+"""Moves ensemble nodes, with their volumes, to other machines.
 
-The volumes are copied while the old instances run. Those then stop, the rest is copied, and the new ones start.
+A move is an update in which instances are outdated because of their machine. The volumes are copied while the old
+instances run. Then those stop, the remaining changes are copied, and the new instances start.
 """
 
 from __future__ import annotations
@@ -19,32 +20,28 @@ from deployments.spec.ensemble.model import AllocationType
 
 
 def start_move_on_notice(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Move the ensemble nodes away from machines whose owners want them back, unless that would lose files."""
+    """Move ensemble nodes off machines that are about to be reclaimed, unless that would lose files."""
     must_leave = [instance for instance in facts.current.values() if _has_to_leave(facts, instance)]
     if not must_leave or facts.update is not None or facts.running_at is None:
         return
     if facts.moved_at is not None and now < facts.moved_at + timedelta(seconds=NUMBERS.move_again_s):
         return
-    movable = [
-        instance
-        for instance in must_leave
-        if not (facts.is_outdated(instance) or facts.version[instance.name].pinned)
-    ]
-    movable = [
-        instance for instance in movable if instance.machine.moves_services or not instance.bound_to_machine
-    ]
-    specs = {
-        instance: facts.version[instance.name].spec
-        for instance in movable
-        if earlier_releases.can_send_volumes(facts, instance)
-    }
-    # A task without volumes gains nothing by leaving early.
-    leaving = [
-        instance for instance, spec in specs.items() if spec.type == AllocationType.SERVICE or spec.volumes
-    ]
+    leaving = [instance for instance in must_leave if _should_move(facts, instance)]
     if leaving:
         reason = leaving[0].notice or wording.describe_reclaim(leaving[0].machine)
         yield StartMove(reason, {instance.node: instance.machine for instance in leaving})
+
+
+def _should_move(facts: DeploymentFacts, instance: Instance) -> bool:
+    if facts.is_outdated(instance) or facts.version[instance.name].pinned:
+        return False
+    if instance.bound_to_machine and not instance.machine.moves_services:
+        return False  # it would lose the files of its container
+    if not earlier_releases.can_send_volumes(facts, instance):
+        return False
+    spec = facts.version[instance.name].spec
+    # A task without volumes gains nothing by leaving early.
+    return spec.type == AllocationType.SERVICE or bool(spec.volumes)
 
 
 def _has_to_leave(facts: DeploymentFacts, instance: Instance) -> bool:
@@ -56,11 +53,11 @@ def _has_to_leave(facts: DeploymentFacts, instance: Instance) -> bool:
 
 
 def advance_volume_copy(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Begin to copy the volumes once the new instances have their room, and finish once the old ones have ended."""
+    """Start copying the volumes once the new instances are prepared, and finish once the old ones have stopped."""
     if (move := facts.move) is None or facts.unprepared_nodes:
         return
-    written = any(facts.is_misplaced(instance) for instance in facts.dispatched)
+    has_writers = any(facts.is_misplaced(instance) for instance in facts.dispatched)
     if move.copying is None:
         yield CopyVolumes("their new instances are prepared")
-    elif move.copying in (TransferState.COPYING, TransferState.CAUGHT_UP) and not written:
+    elif move.copying in (TransferState.COPYING, TransferState.CAUGHT_UP) and not has_writers:
         yield FinishVolumeCopy("nothing writes to them any more")

@@ -1,4 +1,4 @@
-"""A group runs as a whole. When one copy has to begin anew, all get new instances, which start together."""
+"""Runs a replica group as a unit. If one replica must restart, all get new instances, which start together."""
 
 from __future__ import annotations
 
@@ -17,82 +17,93 @@ from deployments.rules.states import AllocationStatus, Interruption
 
 
 def restart_or_stop_failed_groups(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Retire a group with a failed copy if it may run again. Otherwise stop its other copies."""
+    """Retire a group with a failed replica if it may restart. Otherwise stop its other replicas."""
     trial_keys = {instance.key for instance in facts.on_trial} if facts.groups else set()
     for service, names in facts.groups.items():
         replicas = _list_unreplaced_replicas(facts, names)
-        if not (ended := [instance for instance in replicas if _has_failed(instance)]):
+        failed_replicas = [replica for replica in replicas if _has_failed(replica)]
+        if not failed_replicas:
             continue
         if any(replica.cause == Cause.GPU_FAILED and can_relocate(replica) for replica in replicas):
-            continue  # that copy is placed again, and the group follows it
+            continue  # that replica is placed again, and `retire_incomplete_groups` restarts the others
         if any(_is_evicted(replica) for replica in replicas):
-            continue  # so is this one, whose peers fail while it still saves its state
-        # Copies that have lost a peer fail, too. A cause of the machine is the real one.
-        failed = max(ended, key=lambda instance: instance.cause in MACHINE_CAUSES)
-        spec, failures = facts.version[failed.name].spec, facts.group_failures.get(service, ())
-        # An update judges its own instances, and may go back.
-        if failed.key not in trial_keys and can_group_restart(spec, failed.cause, failures, now):
-            yield Retire(f"{wording.describe_failure(failed)}; its group starts again", tuple(replicas))
+            continue  # the same; its peers fail while it is still saving its state
+        # Replicas also fail when they lose a peer, so a machine failure is taken as the root cause.
+        first_failure = max(failed_replicas, key=lambda instance: instance.cause in MACHINE_CAUSES)
+        spec = facts.version[first_failure.name].spec
+        failure_times = facts.group_failures.get(service, ())
+        # A failure of an update's new instance is left to the update, which may roll back.
+        if first_failure.key not in trial_keys and can_group_restart(
+            spec, first_failure.cause, failure_times, now
+        ):
+            yield Retire(
+                f"{wording.describe_failure(first_failure)}; its group starts again", tuple(replicas)
+            )
         elif running := tuple(
             instance for instance in replicas if instance.active and instance.key not in trial_keys
         ):
-            yield Stop(f"{failed}, a copy of its group, has failed", running)
+            yield Stop(f"{first_failure}, a copy of its group, has failed", running)
 
 
 def retire_incomplete_groups(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Retire the rest of a group once one of its copies is gone, or has yet to run."""
+    """Retire the rest of a group if one of its replicas is retired or has not been dispatched yet."""
     for service, names in facts.groups.items():
         absent = [name for name in names if _is_absent(facts, name)]
         if not absent:
             continue
-        rest = _list_unreplaced_replicas(facts, names)
-        if any(instance.retired for name in absent if (instance := facts.current.get(name))):
-            rest += _iter_dropped_replicas(facts, service)
-        if rest:
-            evicted = any(_is_evicted(facts.current[name]) for name in absent if name in facts.current)
+        absent_instances = [facts.current[name] for name in absent if name in facts.current]
+        to_retire = _list_unreplaced_replicas(facts, names)
+        if any(instance.retired for instance in absent_instances):
+            to_retire += _iter_dropped_replicas(facts, service)
+        if to_retire:
+            evicted = any(_is_evicted(instance) for instance in absent_instances)
             interruption = Interruption.GROUP_EVICTED if evicted else None
-            yield Retire(f"its group starts again with {absent[0]}", tuple(rest), interruption)
+            yield Retire(f"its group starts again with {absent[0]}", tuple(to_retire), interruption)
 
 
 def list_unstartable_replicas(facts: DeploymentFacts, runnable: Mapping[str, Instance]) -> set[str]:
-    """Return the copies of each group that cannot start yet. `runnable` has the new instances that otherwise could."""
-    return {
-        name
-        for names in facts.groups.values()
-        if not all(name in runnable and facts.is_prepared(runnable[name]) for name in names)
-        for name in names
-    }
+    """Return the replicas of each group in which some replica is not both `runnable` and prepared."""
+    unstartable: set[str] = set()
+    for names in facts.groups.values():
+        if not all(name in runnable and facts.is_prepared(runnable[name]) for name in names):
+            unstartable.update(names)
+    return unstartable
 
 
-def list_unplaceable_replicas(facts: DeploymentFacts, leaving: set[str], now: datetime) -> set[str]:
-    """Return the copies of each group that pauses after a failure, or has instances that are still `leaving` a node.
+def list_unplaceable_replicas(facts: DeploymentFacts, stopping_nodes: set[str], now: datetime) -> set[str]:
+    """Return the replicas of each group that is backing off after a failure, or whose old instances are stopping.
 
-    A group gets room in one round or not at all, so that two groups never hold half of a pool each.
+    A group gets its capacity in one round or not at all. Otherwise two groups could each hold half of a pool.
     """
-    return {
-        name
-        for service, names in facts.groups.items()
-        if not leaving.isdisjoint(facts.list_ensemble_nodes(names))
-        or is_group_backing_off(facts.version[names[0]].spec, facts.group_failures.get(service, ()), now)
-        for name in names
-    }
+    unplaceable: set[str] = set()
+    for service, names in facts.groups.items():
+        is_stopping = not stopping_nodes.isdisjoint(facts.list_ensemble_nodes(names))
+        failure_times = facts.group_failures.get(service, ())
+        if is_stopping or is_group_backing_off(facts.version[names[0]].spec, failure_times, now):
+            unplaceable.update(names)
+    return unplaceable
 
 
 def _iter_dropped_replicas(facts: DeploymentFacts, service: str) -> Iterator[Instance]:
-    """Yield the copies that an update takes from a group. They must not meet the new ones."""
-    for name, before in facts.update.other.items() if facts.update else ():
+    """Yield the replicas that an update removes from a group. They must stop before the new ones start."""
+    if facts.update is None:
+        return
+    for name, former in facts.update.other.items():
+        is_dropped = former.spec.service == service and name not in facts.version
         instance = facts.current.get(name)
-        if instance and not instance.retired and before.spec.service == service and name not in facts.version:
+        if is_dropped and instance and not instance.retired:
             yield instance
 
 
 def _is_absent(facts: DeploymentFacts, name: str) -> bool:
     instance = facts.current.get(name)
-    return name not in facts.held_back if instance is None else instance.retired or instance.new
+    if instance is None:
+        return name not in facts.held_back
+    return instance.retired or instance.new
 
 
 def _list_unreplaced_replicas(facts: DeploymentFacts, names: tuple[str, ...]) -> list[Instance]:
-    """Return the copies that were told to run, and that no update is about to replace anyway."""
+    """Return the dispatched replicas, except those that an update is about to replace."""
     dispatched = (
         instance
         for name in names

@@ -1,4 +1,4 @@
-"""Recoveries. With `failure_recovery: restore`, new instances stand by until backups have brought their volumes."""
+"""Implements `failure_recovery: restore`: new instances wait until their volumes are restored from backups."""
 
 from __future__ import annotations
 
@@ -15,24 +15,30 @@ from deployments.storage.recovery.rules import RecoveryStage, RecoveryTarget
 
 
 def map_restore_targets(facts: DeploymentFacts) -> dict[str, RecoveryTarget]:
-    """Return where the ensemble nodes wait that must not start without their volumes. A move brings them itself."""
-    moving = facts.move.origins if facts.move else {}
-    waiting = [
-        new
-        for new in facts.list_in_phase(*WAITING)
-        if (wanted := facts.version.get(new.name)) and wanted.restores and wanted.node == new.node
-        if not (new.site or new.spare or new.node in moving)
-    ]
+    """Map the ensemble nodes that must not start without their volumes to the machines where they wait."""
+    waiting = [instance for instance in facts.list_in_phase(*WAITING) if _may_need_restore(facts, instance)]
     if not waiting or facts.desired is not Desired.RUN:
         return {}
-    started = (old for old in facts.current.values() if old.begun or old.desired is Desired.RUN)
-    last = {old.node: old.machine.id for old in sorted(started, key=_get_round)}
-    return {
-        new.node: RecoveryTarget(
-            new.machine.id, new.machine.name, familiar=last.get(new.node) == new.machine.id
-        )
-        for new in sorted(waiting, key=_get_round)
-    }
+    # Both lists are sorted so that the latest round of each ensemble node wins.
+    started = (
+        instance for instance in facts.current.values() if instance.begun or instance.desired is Desired.RUN
+    )
+    last_machine_ids = {instance.node: instance.machine.id for instance in sorted(started, key=_get_round)}
+    targets = {}
+    for instance in sorted(waiting, key=_get_round):
+        machine = instance.machine
+        ran_there_last = last_machine_ids.get(instance.node) == machine.id
+        targets[instance.node] = RecoveryTarget(machine.id, machine.name, familiar=ran_there_last)
+    return targets
+
+
+def _may_need_restore(facts: DeploymentFacts, instance: Instance) -> bool:
+    if instance.site or instance.spare:
+        return False
+    if facts.move and instance.node in facts.move.origins:
+        return False  # the move copies the volumes
+    desired = facts.version.get(instance.name)
+    return desired is not None and desired.restores and desired.node == instance.node
 
 
 def _get_round(instance: Instance) -> int:
@@ -40,11 +46,14 @@ def _get_round(instance: Instance) -> int:
 
 
 def _list_waiting_instances(facts: DeploymentFacts, node: str) -> list[Instance]:
-    return [new for new in facts.list_in_phase(*WAITING) if new.node == node]
+    return [instance for instance in facts.list_in_phase(*WAITING) if instance.node == node]
 
 
 def abandon_restores(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Free the room of instances whose volumes will not come. A machine that is back has newer data than any backup."""
+    """Abandon failed or unnecessary restores, and retire the instances that wait for them.
+
+    A restore is unnecessary once the lost machine is back, because its data is newer than any backup.
+    """
     for node, recovery in facts.recoveries.items():
         if recovery.stage in (RecoveryStage.FAILED, RecoveryStage.NEEDLESS):
             reason = recovery.fault or f"{recovery.origin} is back, and has the newest data"
@@ -53,9 +62,10 @@ def abandon_restores(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
 
 
 def advance_restores(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Restore the volumes once the new instances are prepared, and take them once all are whole."""
+    """Restore the volumes once the new instances are prepared, and adopt them once all are complete."""
     for node, recovery in facts.recoveries.items():
-        waiting, target = _list_waiting_instances(facts, node), recovery.target
+        waiting = _list_waiting_instances(facts, node)
+        target = recovery.target
         if node in facts.unprepared_nodes or not waiting or any(map(facts.is_unreachable, waiting)):
             continue
         if recovery.stage is RecoveryStage.WANTED:

@@ -1,4 +1,7 @@
-"""The order of an update: whose turn it is, what stands in its way, and how its trial has ended."""
+"""The order of a rolling update: which new instances are due, what blocks them, and whether they succeed.
+
+An instance is *on trial* if the update has placed it. The update succeeds once all such instances are up.
+"""
 
 from __future__ import annotations
 
@@ -16,83 +19,95 @@ from deployments.spec.ensemble.model import CONTINUE, AllocationSpec, Allocation
 
 
 def list_due_instances(facts: DeploymentFacts, now: datetime) -> list[Instance]:
-    """Return the new instances whose turn has come.
+    """Return the new instances that the rollout order allows to start.
 
-    Nothing that works is touched before the whole version is prepared. Then an allocation waits for those on which it
-    depends, and copies go a few at a time. One whose instance is retired already waits only for what is on its way.
+    No running instance is replaced before the whole version is prepared. After that, an allocation waits for its
+    dependencies, and replicas are replaced `parallelism` at a time. An allocation whose old instance is already
+    retired waits only for dependencies that are unavailable.
     """
-    new = list(facts.list_in_phase(*WAITING))
-    changing = (instance for instance in facts.active if not instance.new and facts.is_outdated(instance))
-    if not new or (facts.update is None and not any(changing)):
-        return new
+    waiting = list(facts.list_in_phase(*WAITING))
+    outdated = (instance for instance in facts.active if not instance.new and facts.is_outdated(instance))
+    if not waiting or (facts.update is None and not any(outdated)):
+        return waiting
     unavailable = _list_unavailable(facts)
-    replacing = (instance for instance in new if facts.current.get(instance.name, instance).retired)
+    replacing_retired = (
+        instance for instance in waiting if facts.current.get(instance.name, instance).retired
+    )
     due_instances = [
         instance
-        for instance in replacing
+        for instance in replacing_retired
         if unavailable.isdisjoint(_list_awaited_dependencies(facts, facts.version[instance.name].spec))
     ]
     if facts.unprepared_nodes or is_move_waiting(facts):
         return due_instances
-    trying = (
+    starting = (
         instance
         for instance in facts.on_trial
         if instance.desired is Desired.RUN and not _has_delay_elapsed(facts, instance, now)
     )
-    busy = Counter(facts.version[instance.name].spec.service for instance in (*due_instances, *trying))
+    starting_by_service = Counter(
+        facts.version[instance.name].spec.service for instance in (*due_instances, *starting)
+    )
     unsettled = _list_unsettled(facts)
-    # A copy that does not work goes first, or one more would be down.
-    for instance in sorted(new, key=lambda instance: facts.current.get(instance.name, instance).up):
-        spec, before = facts.version[instance.name].spec, facts.current.get(instance.name, instance)
-        if before.retired or not unsettled.isdisjoint(_list_awaited_dependencies(facts, spec)):
+    # Replicas that are down come first, so that the update does not take down an additional one.
+    for instance in sorted(waiting, key=lambda instance: facts.current.get(instance.name, instance).up):
+        spec = facts.version[instance.name].spec
+        predecessor = facts.current.get(instance.name, instance)
+        if predecessor.retired or not unsettled.isdisjoint(_list_awaited_dependencies(facts, spec)):
             continue
-        if before is not instance:
-            in_progress = busy[spec.service] + _count_abandoned_successors(facts, instance)
-            if before.active and 0 < facts.resolve_update_policy(instance.name).parallelism <= in_progress:
+        if predecessor is not instance:
+            in_progress = starting_by_service[spec.service] + _count_abandoned_successors(facts, instance)
+            parallelism = facts.resolve_update_policy(instance.name).parallelism  # 0 means unlimited
+            if predecessor.active and 0 < parallelism <= in_progress:
                 continue
-            busy[spec.service] += 1
+            starting_by_service[spec.service] += 1
         due_instances.append(instance)
     return due_instances
 
 
 def is_move_waiting(facts: DeploymentFacts) -> bool:
-    """Say whether a move leaves the old instances alone: its volumes have not caught up, or a task has notice left."""
+    """Return whether a move must leave the old instances running.
+
+    That is the case until the volume copies have caught up, and while a task can use the rest of its notice period.
+    """
     if (move := facts.move) is None:
         return False
-    tasks = (
+    misplaced = (
         instance
         for instance in facts.active
         if facts.is_misplaced(instance) and instance.name in facts.version
     )
     if move.by_notice and any(
-        facts.version[instance.name].spec.type == AllocationType.TASK for instance in tasks
+        facts.version[instance.name].spec.type == AllocationType.TASK for instance in misplaced
     ):
         return True
     return move.copying in (None, TransferState.COPYING, TransferState.FAILED)
 
 
 def _has_delay_elapsed(facts: DeploymentFacts, instance: Instance, now: datetime) -> bool:
-    """Say whether the next copy of its service may follow an instance."""
+    """Return whether an instance has been up for the update's `delay`, so that the next replica may start."""
     return instance.current and has_passed_trial(
         facts, instance, now, facts.resolve_update_policy(instance.name).delay_s
     )
 
 
 def _count_abandoned_successors(facts: DeploymentFacts, new: Instance) -> int:
-    """Count the successors of a service that the update has given up, and that still run on the machine of `new`.
+    """Count the retired successors of a service that are still stopping on the machine of `new`.
 
-    Those on other machines do not count, because a lost machine may never confirm their end.
+    Those on other machines do not count, because a lost machine may never confirm that they have stopped.
     """
     if (update := facts.update) is None:
         return 0
-    later = (instance for instance in facts.list_in_phase(Phase.RETIRING) if instance.round > update.round)
-    beside = (
+    abandoned = (
+        instance for instance in facts.list_in_phase(Phase.RETIRING) if instance.round > update.round
+    )
+    on_same_machine = (
         instance
-        for instance in later
+        for instance in abandoned
         if instance.machine.id == new.machine.id and not facts.is_outdated(instance)
     )
     service = facts.version[new.name].spec.service
-    return sum(facts.version[instance.name].spec.service == service for instance in beside)
+    return sum(facts.version[instance.name].spec.service == service for instance in on_same_machine)
 
 
 def _list_unverified(facts: DeploymentFacts) -> set[str]:
@@ -104,57 +119,61 @@ def _list_unverified(facts: DeploymentFacts) -> set[str]:
 
 
 def _list_unavailable(facts: DeploymentFacts) -> set[str]:
-    """Return the allocations of which nothing works until a new version is up. A move has no new version to prove."""
+    """Return the allocations that have no working instance until their new version is up."""
+    if facts.move:
+        return set()  # a move has no new version to verify
     serving = {
         name
         for name, instance in facts.current.items()
         if facts.is_serving(name) and facts.is_outdated(instance)
     }
-    return set() if facts.move else _list_unverified(facts) - serving
+    return _list_unverified(facts) - serving
 
 
 def _list_unsettled(facts: DeploymentFacts) -> set[str]:
-    """Return the allocations that are not yet as the update leaves them, with all that depend on those."""
+    """Return the allocations that the update has not finished, and all that depend on them, even indirectly."""
     unverified = _list_unverified(facts)
 
     def is_settled(name: str) -> bool:
-        instance = facts.current.get(name)
-        if name in facts.held_back or (
-            instance is not None and instance.desired is Desired.STOP and not instance.paused
-        ):
+        if name in facts.held_back:
             return True
-        if instance is not None and instance.paused:
+        instance = facts.current.get(name)
+        if instance is None:
+            return False
+        if instance.paused:
             return not facts.is_outdated(instance)
-        return (
-            instance is not None
-            and instance.desired is Desired.RUN
-            and not (facts.is_outdated(instance) or name in unverified)
-        )
+        if instance.desired is Desired.STOP:
+            return True
+        return instance.desired is Desired.RUN and not facts.is_outdated(instance) and name not in unverified
 
     unsettled = {name for name in facts.version if not is_settled(name)}
     awaited = {
         name: _list_awaited_dependencies(facts, desired.spec) for name, desired in facts.version.items()
     }
-    while more := {name for name, others in awaited.items() if name not in unsettled and unsettled & others}:
-        unsettled |= more
-    return unsettled
+    while True:
+        dependents = {name for name, dependencies in awaited.items() if unsettled & dependencies}
+        if dependents <= unsettled:
+            return unsettled
+        unsettled |= dependents
 
 
 def _list_awaited_dependencies(facts: DeploymentFacts, spec: AllocationSpec) -> set[str]:
-    """Return the dependencies that have to be settled before the turn of an allocation.
+    """Return the dependencies that the update must finish before an allocation is due.
 
-    One whose successor meets the condition without being ready is left out: it may need this allocation to get ready.
+    A dependency is left out if its new instance meets the `wait_for` condition without being ready. It may need
+    this allocation to become ready, and waiting would deadlock.
     """
     if not spec.wait_for:
         return set(spec.depends_on)
-    early = (
+    unready = (
         instance
         for instance in facts.on_trial
         if instance.status is AllocationStatus.RUNNING and not instance.ready
     )
-    return set(spec.depends_on) - {
-        instance.name for instance in early if instance.meets_condition(spec.wait_for.get(instance.name))
+    satisfied = {
+        instance.name for instance in unready if instance.meets_condition(spec.wait_for.get(instance.name))
     }
+    return set(spec.depends_on) - satisfied
 
 
 def find_stop_first_reason(facts: DeploymentFacts, new: Instance) -> str:
@@ -164,45 +183,39 @@ def find_stop_first_reason(facts: DeploymentFacts, new: Instance) -> str:
     if facts.move and facts.move.volumes:
         return "the volumes are copied in between"
     version_reason = facts.version[new.name].gap(back=facts.update.back)
-    return (
-        earlier_releases.find_stop_first_reason(facts, new)
-        or version_reason
-        or (new.gap if new.name in new.in_way else "")
-    )
+    machine_reason = new.gap if new.name in new.in_way else ""
+    return earlier_releases.find_stop_first_reason(facts, new) or version_reason or machine_reason
 
 
 def list_blocking_instances(facts: DeploymentFacts, new: Instance) -> list[Instance]:
-    """Return the instances that have to end before a new one runs."""
-    others = facts.dispatched
-    # Names reach no other machine, so an ensemble node changes its machine as a whole.
-    elsewhere = [
-        instance for instance in others if instance.node == new.node and instance.machine.id != new.machine.id
+    """Return the instances that must stop before a new instance can run."""
+    # An ensemble node changes its machine as a whole, so that its allocations can resolve each other's names.
+    on_old_machine = [
+        instance
+        for instance in facts.dispatched
+        if instance.node == new.node and instance.machine.id != new.machine.id
     ]
-    together = any(instance.name != new.name for instance in elsewhere)
+    moves_with_others = any(instance.name != new.name for instance in on_old_machine)
+    moves_volumes = facts.move is not None and facts.move.volumes and new.node in facts.move.origins
 
     def is_blocking(instance: Instance) -> bool:
-        if (
-            facts.move
-            and facts.move.volumes
-            and new.node in facts.move.origins
-            and facts.is_misplaced(instance)
-        ):
-            return True
-        if instance.name == new.name and (
-            instance.phase not in (Phase.SERVING, Phase.RESUMING) or find_stop_first_reason(facts, new)
-        ):
-            return True
-        return facts.is_outdated(instance) and (
-            instance.name in new.in_way or (together and instance in elsewhere)
-        )
+        if moves_volumes and facts.is_misplaced(instance):
+            return True  # the last copy pass needs all writers stopped
+        if instance.name == new.name:
+            is_serving = instance.phase in (Phase.SERVING, Phase.RESUMING)
+            if not is_serving or find_stop_first_reason(facts, new):
+                return True
+        if not facts.is_outdated(instance):
+            return False
+        return instance.name in new.in_way or (moves_with_others and instance in on_old_machine)
 
-    return [instance for instance in others if is_blocking(instance)]
+    return [instance for instance in facts.dispatched if is_blocking(instance)]
 
 
 def has_failed(facts: DeploymentFacts, instance: Instance) -> bool:
-    """Say whether an instance on trial will not get ready.
+    """Return whether an instance on trial counts as failed.
 
-    Unless it is monitored, a service may crash once, as one does that finds another not ready yet.
+    Without `monitor`, a service may crash once, for example because another service is not ready yet.
     """
     if not instance.active:
         return not instance.up
@@ -214,24 +227,20 @@ def has_failed(facts: DeploymentFacts, instance: Instance) -> bool:
 
 
 def is_failure_tolerated(facts: DeploymentFacts, instance: Instance) -> bool:
-    """Say whether an instance has failed after its start, and the update goes on all the same.
-
-    One that has ended for good does not take the place of an instance that works.
-    """
-    if (
-        instance.new
-        or not has_failed(facts, instance)
-        or (instance.phase is Phase.ENDED_BESIDE and facts.is_serving(instance.name))
-    ):
+    """Return whether an instance has failed after its start, but the update policy allows continuing."""
+    if instance.new or not has_failed(facts, instance):
         return False
-    policy, service = facts.resolve_update_policy(instance.name), facts.version[instance.name].spec.service
-    replicas = {name for name, wanted in facts.version.items() if wanted.spec.service == service}
-    failures = sum(has_failed(facts, other) for other in facts.on_trial if other.name in replicas)
-    return policy.failure_action == CONTINUE or failures / len(replicas) <= policy.max_failure_ratio
+    if instance.phase is Phase.ENDED_BESIDE and facts.is_serving(instance.name):
+        return False  # an ended successor must not replace a working instance
+    policy = facts.resolve_update_policy(instance.name)
+    service = facts.version[instance.name].spec.service
+    replicas = {name for name, desired in facts.version.items() if desired.spec.service == service}
+    failed_count = sum(has_failed(facts, other) for other in facts.on_trial if other.name in replicas)
+    return policy.failure_action == CONTINUE or failed_count / len(replicas) <= policy.max_failure_ratio
 
 
 def has_passed_trial(facts: DeploymentFacts, instance: Instance, now: datetime, for_s: float = 0.0) -> bool:
-    """Say whether an instance on trial has been up for some time, or need not be."""
+    """Return whether an instance has been up for `for_s` seconds, has completed, or has a tolerated failure."""
     long_enough = (
         not for_s
         or instance.up_at is None
@@ -250,7 +259,7 @@ def compute_monitoring_s(facts: DeploymentFacts, instance: Instance) -> float:
 
 
 def is_rollout_complete(facts: DeploymentFacts, now: datetime) -> bool:
-    """Say whether all that is not held back has been replaced, and works."""
+    """Return whether every allocation that is not held back has been replaced and has passed its trial."""
     if facts.missing or facts.list_in_phase(*NEW, *BESIDE):
         return False
     return all(

@@ -1,7 +1,7 @@
-"""Standbys. One is a spare instance of each allocation of an ensemble node, prepared on another machine.
+"""Maintains standbys. A standby has a prepared spare instance of each allocation of an ensemble node.
 
-The other rules do not see spare instances. One that is called up is a new instance like any other, and so it starts
-only after the end of the one before it.
+Most other rules do not see spare instances. An activated spare is an ordinary new instance, so it starts only after
+its predecessor has ended.
 """
 
 from __future__ import annotations
@@ -49,24 +49,23 @@ def _list_standbys(facts: DeploymentFacts) -> list[Standby]:
 
 
 def _is_usable(facts: DeploymentFacts, standby: Standby) -> bool:
-    """Say whether a standby has all that the wanted version has on its ensemble node."""
-    wanted = {
+    """Return whether a standby has a live, up-to-date instance of every allocation of its ensemble node."""
+    desired_hashes = {
         name: desired.hash for name, desired in facts.version.items() if desired.node == standby[0].node
     }
-    return wanted == {instance.name: instance.hash for instance in standby if instance.live}
+    return desired_hashes == {instance.name: instance.hash for instance in standby if instance.live}
 
 
 def _is_settled(facts: DeploymentFacts) -> bool:
-    """Say whether all that should run has its place and its version, so that bidding rounds are free for standbys."""
+    """Return whether all primaries are placed and no update runs. Only then may standbys use bidding rounds."""
     launched = facts.running_at is not None and facts.status is not Status.UPDATING
     return launched and facts.desired is Desired.RUN and not (facts.job or facts.update or facts.missing)
 
 
 def _count_needed_standbys(facts: DeploymentFacts) -> dict[str, int]:
-    """Return how many standbys each ensemble node needs. One of which nothing is to run needs none."""
-    nodes = {instance.node for instance in facts.primaries.active} | set(
-        facts.list_ensemble_nodes(facts.missing)
-    )
+    """Return how many standbys each ensemble node with an active or missing allocation needs."""
+    nodes = {instance.node for instance in facts.primaries.active}
+    nodes.update(facts.list_ensemble_nodes(facts.missing))
     return {
         desired.node: desired.standbys
         for desired in facts.version.values()
@@ -75,82 +74,85 @@ def _count_needed_standbys(facts: DeploymentFacts) -> dict[str, int]:
 
 
 def count_missing_standbys(facts: DeploymentFacts) -> Mapping[str, tuple[int, int]]:
-    """Return the ensemble nodes for which standbys are sought now, with how many each has and needs."""
+    """Return `(existing, needed)` for each ensemble node that should get another standby now."""
     if not facts.redundant or not _is_settled(facts):
         return {}
     counts = Counter(standby[0].node for standby in _list_standbys(facts) if _is_usable(facts, standby))
     return {
-        node: (counts[node], needs)
-        for node, needs in _count_needed_standbys(facts).items()
-        if counts[node] < needs
+        node: (counts[node], needed)
+        for node, needed in _count_needed_standbys(facts).items()
+        if counts[node] < needed
     }
 
 
 def activate_standbys(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Let a standby take over an ensemble node that has been written off with its machine.
+    """Activate a standby for each ensemble node whose machine is lost.
 
-    One that was only given back asks its machine first, which has its volumes (`placement.map_former_machines`).
+    An ensemble node that was only given back first requests a bid from its former machine, which has its volumes
+    (`placement.map_former_machines`). Its standby takes over if that machine refuses.
     """
-    busy = {instance.node for instance in facts.primaries.active}
-    refused = facts.bidding.nodes if isinstance(facts.bidding, RoundFailed) and not facts.sought else ()
-    reachable = (
-        standby
-        for standby in _list_standbys(facts)
-        if _is_usable(facts, standby) and not facts.is_unreachable(standby[0])
-    )
-    ready = (standby for standby in reachable if standby[0].desired is Desired.STANDBY)
-    for node, standbys in group_instances(
-        (instance for standby in ready for instance in standby), lambda instance: instance.node
-    ).items():
-        gone = [
-            instance
-            for name in facts.missing
-            if (instance := facts.current.get(name)) and instance.node == node
-        ]
-        if node in busy or not gone or (facts.move and node in facts.move.origins):
+    active_nodes = {instance.node for instance in facts.primaries.active}
+    refused_nodes = facts.bidding.nodes if isinstance(facts.bidding, RoundFailed) and not facts.sought else ()
+    for node, spares in group_instances(_iter_available_spares(facts), lambda spare: spare.node).items():
+        if node in active_nodes or (facts.move and node in facts.move.origins):
             continue
-        lost = next(
-            (instance for instance in gone if instance.retired and instance.cause == Cause.NODE_LOST), None
-        )
-        if lost or (node in refused and facts.update is None):
-            unprepared = {instance.round for instance in standbys if not instance.prepared}
-            best = min((instance.round for instance in standbys), key=lambda number: number in unprepared)
-            reason = (
-                f"{wording.format_host_name(facts, lost)} is lost"
-                if lost
-                else f"{gone[0].machine.name} does not take it"
-            )
-            yield ActivateStandby(
-                reason,
-                tuple(
-                    instance
-                    for instance in standbys
-                    if instance.round == best and instance.name in facts.missing
-                ),
-            )
+        unplaced = (facts.current[name] for name in facts.missing if name in facts.current)
+        primaries = [instance for instance in unplaced if instance.node == node]
+        lost = [instance for instance in primaries if instance.retired and instance.cause == Cause.NODE_LOST]
+        if lost:
+            reason = f"{wording.format_host_name(facts, lost[0])} is lost"
+        elif primaries and node in refused_nodes and facts.update is None:
+            reason = f"{primaries[0].machine.name} does not take it"
+        else:
+            continue
+        needed = tuple(spare for spare in _choose_standby(spares) if spare.name in facts.missing)
+        yield ActivateStandby(reason, needed)
+
+
+def _iter_available_spares(facts: DeploymentFacts) -> Iterator[Instance]:
+    """Yield the instances of the standbys that could take over now, the oldest first."""
+    for standby in _list_standbys(facts):
+        first = standby[0]
+        if (
+            _is_usable(facts, standby)
+            and not facts.is_unreachable(first)
+            and first.desired is Desired.STANDBY
+        ):
+            yield from standby
+
+
+def _choose_standby(spares: tuple[Instance, ...]) -> Standby:
+    """Return the first fully prepared standby among these spares, or else the first standby."""
+    standbys = list(group_instances(spares, lambda spare: spare.round).values())
+    for standby in standbys:
+        if all(spare.prepared for spare in standby):
+            return standby
+    return standbys[0]
 
 
 def retire_unusable_standbys(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Retire the standbys that cannot take over, or are not needed. They follow a new version once that is up."""
-    left = Counter(_count_needed_standbys(facts)) if facts.spares else Counter[str]()
+    """Retire the standbys that cannot take over or are not needed. Outdated ones stay until the update is over."""
+    if not facts.spares:
+        return
+    still_needed = Counter(_count_needed_standbys(facts))
     for standby in _list_standbys(facts):
         first = standby[0]
         reason = _find_unfit_reason(facts, standby)
-        broken = [instance for instance in standby if not instance.live and not can_relocate(instance)]
+        failed_spares = [instance for instance in standby if not instance.live and not can_relocate(instance)]
         if not reason and facts.update is None:
-            if not left[first.node]:
+            if not still_needed[first.node]:
                 reason = "the standby is no longer needed"
-            elif not broken and not _is_usable(facts, standby):
+            elif not failed_spares and not _is_usable(facts, standby):
                 reason = "the standby does not have what runs now"
         if reason and first.desired is Desired.HOLD:
             yield Discard(reason, standby)
         elif reason:
             yield Retire(reason, standby)
-        elif not broken:
-            left[first.node] -= 1
-        elif rest := tuple(instance for instance in standby if instance.live):
-            # A failed instance stays as a fact, so that the next round leaves its machine out.
-            yield Retire(wording.describe_failure(broken[0]), rest)
+        elif not failed_spares:
+            still_needed[first.node] -= 1
+        elif live_spares := tuple(instance for instance in standby if instance.live):
+            # The failed instance is not retired, so that the next round excludes its machine.
+            yield Retire(wording.describe_failure(failed_spares[0]), live_spares)
 
 
 def _find_unfit_reason(facts: DeploymentFacts, standby: Standby) -> str:
@@ -172,19 +174,23 @@ def _find_unfit_reason(facts: DeploymentFacts, standby: Standby) -> str:
 
 
 def place_missing_standbys(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Take the next step towards a standby that is lacking. Ensemble nodes take turns, one in each round."""
+    """Yield the next placement action for a missing standby. Each round covers one ensemble node, in rotation."""
     if held := tuple(instance for instance in facts.spares if instance.phase is Phase.HELD):
         if all(map(facts.is_confirmed, held)):
             yield Prepare("they are a standby", held)
         return
     nodes = list(count_missing_standbys(facts))
-    bidding = facts.bidding if facts.sought in nodes or facts.bidding == RoundPending() else None
     if not nodes:
         return
-    next_node = nodes[(nodes.index(facts.sought) + 1) % len(nodes)] if facts.sought in nodes else nodes[0]
-    node = facts.sought if bidding else next_node
+    bidding = facts.bidding if facts.sought in nodes or facts.bidding == RoundPending() else None
+    if bidding:
+        node = facts.sought
+    elif facts.sought in nodes:
+        node = nodes[(nodes.index(facts.sought) + 1) % len(nodes)]
+    else:
+        node = nodes[0]
     names = tuple(name for name, desired in facts.version.items() if desired.node == node)
-    broken = tuple(
+    failed_spares = tuple(
         instance
         for instance in facts.spares
         if instance.node == node and not (instance.live or instance.retired)
@@ -197,19 +203,20 @@ def place_missing_standbys(facts: DeploymentFacts, now: datetime) -> Iterator[Ac
         case RoundWon(machines):
             yield Commit(f"{machines[node].name} bids for a standby of {node}", names, machines, standby=node)
         case RoundFailed(lines=lines) | CommitRefused(lines=lines):
-            lines = wording.build_failure_reasons(facts, broken) + _filter_relevant_reasons(node, lines)
+            lines = wording.build_failure_reasons(facts, failed_spares) + _filter_relevant_reasons(
+                node, lines
+            )
             yield Explain(wording.describe_missing_standbys(count_missing_standbys(facts), lines), lines)
-            if broken:
-                yield Retire("no other machine bids for the standby", broken)
+            if failed_spares:
+                yield Retire("no other machine bids for the standby", failed_spares)
 
 
 def _can_start_round(facts: DeploymentFacts, now: datetime) -> bool:
-    in_vain = facts.sought and not any(instance.round == facts.round for instance in facts.active)
-    return not in_vain or placement.has_backoff_elapsed(facts, facts.changed_at, now)
+    last_round_failed = facts.sought and not any(instance.round == facts.round for instance in facts.active)
+    return not last_round_failed or placement.has_backoff_elapsed(facts, facts.changed_at, now)
 
 
 def _filter_relevant_reasons(node: str, lines: tuple[ReasonLine, ...]) -> tuple[ReasonLine, ...]:
-    """Return the reasons of the machines that were not left out, or that there is none."""
-    return tuple(line for line in lines if line["check"] != "exclusion") or (
-        wording.build_no_machine_reason(node),
-    )
+    """Return the reasons of the machines that were not excluded, or else the reason that no machine is left."""
+    relevant = tuple(line for line in lines if line["check"] != "exclusion")
+    return relevant or (wording.build_no_machine_reason(node),)

@@ -1,4 +1,4 @@
-"""The way of an instance from holding room to running, and its start after an end."""
+"""Takes new instances from reserved capacity to running, and resumes ended instances."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from deployments.engine.plan import (
     WriteOff,
 )
 from deployments.engine.rules import earlier_releases, replica_groups, rollout
-from deployments.engine.rules.batches import group_instances
+from deployments.engine.rules.batches import group_by_reason, group_instances
 from deployments.engine.rules.phases import BESIDE, WAITING, Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
@@ -27,120 +27,141 @@ from deployments.rules.states import AllocationStatus, Desired, TransferState
 
 
 def resume_ended_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Start ended instances again where they were.
+    """Start ended instances again on their machines.
 
-    One of this site takes its room at once, and its node waits for its conditions. Another site does not know those
-    on other ensemble nodes, so it hears of the wish only when they hold.
+    A local instance reserves its capacity at once, and its node waits for its dependencies. A provider does not
+    know the dependencies on other ensemble nodes, so a remote instance is resumed only once those are met.
     """
     waiting: set[str] = set()
     ended = facts.list_in_phase(Phase.RESUMING)
+    # Instances are sorted by level, so each dependency is visited before its dependents.
     for instance in ended:
-        coming = (name for name in list_unmet_far_dependencies(facts, instance) if facts.is_serving(name))
-        if instance.site and (any(coming) or not waiting.isdisjoint(_get_dependencies(facts, instance))):
+        unmet_dependencies = (
+            name for name in list_unmet_far_dependencies(facts, instance) if facts.is_serving(name)
+        )
+        if instance.site and (
+            any(unmet_dependencies) or not waiting.isdisjoint(_get_dependencies(facts, instance))
+        ):
             waiting.add(instance.name)
     if resuming := tuple(instance for instance in ended if instance.name not in waiting):
         yield Resume("somebody has asked for it", resuming)
 
 
 def promote_new_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Let new instances run when it is their turn, and nothing is in their way. Until then they stand by."""
-    new = list(facts.list_in_phase(*WAITING))
-    if not new:
+    """Let new instances run once they are due and nothing blocks them. Until then, prepare them."""
+    candidates = list(facts.list_in_phase(*WAITING))
+    if not candidates:
         return
-    if facts.unlinked or not all(
-        facts.is_confirmed(instance) for instance in new if instance.phase is Phase.HELD
-    ):
-        new = [instance for instance in new if instance.phase is Phase.STANDING_BY]
-    runnable = [] if facts.predecessors else _list_runnable(facts, new, now)
-    if replaced := tuple(
-        facts.paused[instance.name] for instance in runnable if instance.name in facts.paused
-    ):
+    # Held instances wait for the private network, and for all commits: one refusal would undo their round.
+    all_committed = all(
+        facts.is_confirmed(instance) for instance in candidates if instance.phase is Phase.HELD
+    )
+    if facts.unlinked or not all_committed:
+        candidates = [instance for instance in candidates if instance.phase is Phase.STANDING_BY]
+    runnable = [] if facts.predecessors else _list_runnable(facts, candidates, now)
+    replaced = tuple(facts.paused[instance.name] for instance in runnable if instance.name in facts.paused)
+    if replaced:
         yield Retire("the new one starts", replaced)
-    for beside, instances in group_instances(
+    by_runs_beside = group_instances(
         runnable, lambda instance: not instance.current and facts.is_serving(instance.name)
-    ).items():
-        if beside:
+    )
+    for runs_beside, instances in by_runs_beside.items():
+        if runs_beside:
             yield RunBeside("what they replace serves until they are up", instances)
         else:
             yield SwitchOver("their room is committed, and nothing is in their way", instances)
-    keys = {instance.key for instance in runnable}
-    if held := tuple(
-        instance for instance in new if instance.key not in keys and instance.phase is Phase.HELD
-    ):
+    runnable_keys = {instance.key for instance in runnable}
+    held = tuple(
+        instance
+        for instance in candidates
+        if instance.key not in runnable_keys and instance.phase is Phase.HELD
+    )
+    if held:
         replacing = facts.predecessors or not all(instance.current for instance in held)
         yield Prepare("what they replace still runs" if replacing else "they wait for others", held)
     if not facts.unprepared_nodes and any(not predecessor.stopping for predecessor in facts.predecessors):
         yield StopPredecessors(earlier_releases.describe_unprepared_sites(facts) or "the new one is prepared")
 
 
-def _list_runnable(facts: DeploymentFacts, new: list[Instance], now: datetime) -> list[Instance]:
+def _list_runnable(facts: DeploymentFacts, candidates: list[Instance], now: datetime) -> list[Instance]:
     """Return the new instances that may run now."""
-    due = {instance.key for instance in rollout.list_due_instances(facts, now)}
-    waiting: set[str] = set()
-    move = facts.move
-    for instance in new:
-        # A worker is at one that is being prepared, so it starts only afterwards, even if its way is free by now.
-        preparing = instance.phase is Phase.STANDING_BY and not facts.is_prepared(instance)
-        preparing |= bool(move and instance.node in move.origins and move.copying is not TransferState.DONE)
-        preparing |= instance.node in facts.recoveries or instance.name in facts.due_checkpoints
-        # A paused container goes only for a successor that has got its image.
-        preparing |= instance.name in facts.paused and not facts.is_prepared(instance)
-        if (
-            instance.key not in due
-            or preparing
-            or list_unmet_far_dependencies(facts, instance)
-            or rollout.list_blocking_instances(facts, instance)
-        ):
-            waiting.add(instance.name)
+    due_keys = {instance.key for instance in rollout.list_due_instances(facts, now)}
+    waiting = {
+        instance.name
+        for instance in candidates
+        if instance.key not in due_keys
+        or _is_preparing(facts, instance)
+        or list_unmet_far_dependencies(facts, instance)
+        or rollout.list_blocking_instances(facts, instance)
+    }
+    # A waiting instance blocks its dependents and its replica group, which may block others in turn.
     while True:
-        runnable = {instance.name: instance for instance in new if instance.name not in waiting}
-        absent = {name for name in waiting if not facts.is_serving(name)}
-        more = {
+        runnable = {instance.name: instance for instance in candidates if instance.name not in waiting}
+        unavailable = {name for name in waiting if not facts.is_serving(name)}
+        blocked = {
             name
             for name, instance in runnable.items()
-            if not absent.isdisjoint(_get_dependencies(facts, instance))
+            if not unavailable.isdisjoint(_get_dependencies(facts, instance))
         }
-        if not (more := more | (replica_groups.list_unstartable_replicas(facts, runnable) & runnable.keys())):
+        blocked |= replica_groups.list_unstartable_replicas(facts, runnable) & runnable.keys()
+        if not blocked:
             return list(runnable.values())
-        waiting |= more
+        waiting |= blocked
+
+
+def _is_preparing(facts: DeploymentFacts, instance: Instance) -> bool:
+    """Return whether a new instance still waits for its preparation, its volumes or a checkpoint."""
+    if not facts.is_prepared(instance):
+        if instance.phase is Phase.STANDING_BY:
+            return True  # a worker is preparing it, and must finish even if nothing else blocks the start
+        if instance.name in facts.paused:
+            return True  # the paused container is removed only once its successor has its image
+    move = facts.move
+    if move and instance.node in move.origins and move.copying is not TransferState.DONE:
+        return True
+    return instance.node in facts.recoveries or instance.name in facts.due_checkpoints
 
 
 def list_unmet_far_dependencies(facts: DeploymentFacts, instance: Instance) -> list[str]:
-    """Return the dependencies on other ensemble nodes whose conditions do not hold yet.
+    """Return the dependencies on other ensemble nodes whose conditions are not met yet.
 
-    A provider does not know them, so the orchestrator waits for them before it tells the instance to run.
+    A provider does not know them, so the orchestrator waits for them before it dispatches the instance.
     """
 
     def is_met(name: str) -> bool:
         dependency = facts.current.get(name)
         if dependency is None or dependency.retired or dependency.new or dependency.phase is Phase.RESUMING:
             return False
+        # An ended dependency only blocks instances that were placed in the same round.
+        same_round = dependency.round == instance.round
         if dependency.status is AllocationStatus.FAILED:
-            return dependency.round != instance.round
-        return dependency.meets_condition(_get_wait_conditions(facts, instance).get(name)) or not (
-            dependency.live or dependency.round == instance.round
-        )
+            return not same_round
+        if not dependency.live and not same_round:
+            return True
+        return dependency.meets_condition(_get_wait_conditions(facts, instance).get(name))
 
-    wanted = facts.version.get(instance.name)
-    far = wanted.far if wanted and facts.job is None else ()
-    return [name for name in far if name not in facts.held_back and not is_met(name)]
+    desired = facts.version.get(instance.name)
+    if desired is None or facts.job is not None:
+        return []
+    return [name for name in desired.far if name not in facts.held_back and not is_met(name)]
 
 
 def switch_to_successors(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Let an instance that runs beside another take its place, once it is up or the other has ended."""
-    beside = facts.list_in_phase(*BESIDE)
-    taking = tuple(
+    """Make a successor the current instance once it is up, or once the predecessor beside it has ended."""
+    candidates = facts.list_in_phase(*BESIDE)
+    successors = tuple(
         instance
-        for instance in beside
+        for instance in candidates
         if rollout.has_passed_trial(facts, instance, now) or not facts.is_serving(instance.name)
     )
-    names = (instance.name for instance in taking)
-    if before := tuple(
+    names = (instance.name for instance in successors)
+    predecessors = tuple(
         facts.current[name] for name in names if facts.is_serving(name) or name in facts.paused
-    ):
-        yield Retire("the new one is up", before)
-    if taking:
-        yield SwitchOver("they are up" if before else "what they replace has ended", taking)
+    )
+    if predecessors:
+        yield Retire("the new one is up", predecessors)
+    if successors:
+        yield SwitchOver("they are up" if predecessors else "what they replace has ended", successors)
 
 
 def start_local_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -152,45 +173,46 @@ def start_local_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Act
     if all(instance.begun for instance in local) or facts.predecessors or has_unconfirmed_commit(facts):
         return
     unstarted = [instance for instance in local if not instance.begun]
-    doomed = group_instances(unstarted, lambda instance: _describe_failed_dependency(facts, instance))
-    doomed.pop("", None)
-    if doomed:
-        yield from (
-            WriteOff(reason, instances, Cause.DEPENDENCY_FAILED) for reason, instances in doomed.items()
-        )
+    unstartable = group_by_reason(unstarted, lambda instance: _describe_failed_dependency(facts, instance))
+    if unstartable:
+        for reason, instances in unstartable.items():
+            yield WriteOff(reason, instances, Cause.DEPENDENCY_FAILED)
         return
     unready = [
         instance
         for instance in local
         if instance.current and not instance.ready and instance.name not in facts.unwaited.names
     ]
-    coming = {
+    undispatched = {
         instance.name for instance in facts.list_in_phase(*WAITING) if not facts.is_serving(instance.name)
     }
-    awaited = {instance.name: instance for instance in unready}
+    unready_by_name = {instance.name: instance for instance in unready}
+    stopping = {instance.name for instance in facts.list_in_phase(Phase.RETIRING)}
+    # Levels only order the launch. After it, an instance waits for nothing but its own dependencies.
+    max_level = min(instance.level for instance in (*unready, *unstarted)) if facts.launching else math.inf
 
     def must_wait(instance: Instance) -> bool:
+        # A provider may receive an instance while the one that it replaces is still stopping.
+        if not stopping.isdisjoint((instance.name, *instance.in_way)):
+            return True
         conditions = _get_wait_conditions(facts, instance)
-        return (instance.level > level and not conditions) or any(
-            name in coming or (name in awaited and not awaited[name].meets_condition(conditions.get(name)))
-            for name in _get_dependencies(facts, instance)
-        )
+        if instance.level > max_level and not conditions:
+            return True
+        for name in _get_dependencies(facts, instance):
+            if name in undispatched:
+                return True
+            if name in unready_by_name and not unready_by_name[name].meets_condition(conditions.get(name)):
+                return True
+        return False
 
-    # A provider may be told to run an instance that replaces one which is still stopping.
-    leaving = {instance.name for instance in facts.list_in_phase(Phase.RETIRING)}
-    # After the launch, what runs beside an instance has nothing to do with its level.
-    level = min(instance.level for instance in (*unready, *unstarted)) if facts.launching else math.inf
-    if startable := tuple(
-        instance
-        for instance in unstarted
-        if leaving.isdisjoint((instance.name, *instance.in_way)) and not must_wait(instance)
-    ):
-        depend = level or any(instance.level for instance in startable)
-        yield Start("what they depend on is ready" if depend else "they depend on nothing", startable)
+    if startable := tuple(instance for instance in unstarted if not must_wait(instance)):
+        is_first_level = max_level == 0 and all(instance.level == 0 for instance in startable)
+        reason = "they depend on nothing" if is_first_level else "what they depend on is ready"
+        yield Start(reason, startable)
 
 
 def has_unconfirmed_commit(facts: DeploymentFacts) -> bool:
-    """Say whether a site of this launch may still refuse, which would undo the round."""
+    """Return whether a site of this launch may still refuse, which would undo the round."""
     return facts.launching and any(
         instance.round == facts.round and instance.desired is Desired.RUN and not facts.is_confirmed(instance)
         for instance in facts.live
@@ -199,25 +221,23 @@ def has_unconfirmed_commit(facts: DeploymentFacts) -> bool:
 
 
 def _get_dependencies(facts: DeploymentFacts, instance: Instance) -> tuple[str, ...]:
-    wanted = facts.version.get(instance.name)
-    return wanted.spec.depends_on if wanted else ()
+    desired = facts.version.get(instance.name)
+    return desired.spec.depends_on if desired else ()
 
 
 def _get_wait_conditions(facts: DeploymentFacts, instance: Instance) -> Mapping[str, str]:
-    wanted = facts.version.get(instance.name)
-    return wanted.spec.wait_for if wanted else {}
+    desired = facts.version.get(instance.name)
+    return desired.spec.wait_for if desired else {}
 
 
 def _describe_failed_dependency(facts: DeploymentFacts, instance: Instance) -> str:
-    """Return which dependency, placed together with an instance, will never be ready; "" if none."""
+    """Describe a dependency from the instance's own round that will never be ready, or return ""."""
     for name in _get_dependencies(facts, instance):
         dependency = facts.current.get(name)
         if dependency is None or dependency.round != instance.round or dependency.active:
             continue
-        if dependency.status is AllocationStatus.FAILED or not dependency.meets_condition(
-            _get_wait_conditions(facts, instance).get(name)
-        ):
-            return (
-                f"it depends on {dependency}, which has {'failed' if dependency.ready else 'not completed'}"
-            )
+        condition = _get_wait_conditions(facts, instance).get(name)
+        if dependency.status is AllocationStatus.FAILED or not dependency.meets_condition(condition):
+            outcome = "failed" if dependency.ready else "not completed"
+            return f"it depends on {dependency}, which has {outcome}"
     return ""

@@ -21,7 +21,7 @@ from node.pages.rules.formats import format_count
 
 @dataclass(frozen=True, slots=True)
 class DerivedStatus:
-    """A status, the sentence for the timeline if it is new, and its reason. None keeps what is there."""
+    """A status and its reason. `news` is the timeline message for a change, and None keeps the stored reason."""
 
     status: Status
     news: str
@@ -32,48 +32,46 @@ class DerivedStatus:
 
 
 def derive_deployment_status(facts: DeploymentFacts, now: datetime) -> tuple[DeploymentFacts, str]:
-    """Return the facts with the status that follows from them, and the sentence for the timeline if it changes."""
+    """Return the facts with their derived status, and the timeline message if the status changes."""
     if facts.desired is Desired.STOP:
-        new = _derive_stopping_status(facts, now)
+        derived = _derive_stopping_status(facts, now)
     else:
-        new = (
+        derived = (
             _derive_updating_status(facts.primaries)
             or _derive_placing_status(facts.primaries)
             or _derive_status_with_standbys(facts, now)
         )
     expected = replace(
         facts,
-        reason=facts.reason if new.reason is None else new.reason,
-        reasons=facts.reasons if new.reasons is None else new.reasons,
-        running_at=facts.running_at or (now if new.started else None),
-        waits_for_machine=new.waits_for_machine,
-        ended=new.status in TERMINAL,
+        reason=facts.reason if derived.reason is None else derived.reason,
+        reasons=facts.reasons if derived.reasons is None else derived.reasons,
+        running_at=facts.running_at or (now if derived.started else None),
+        waits_for_machine=derived.waits_for_machine,
+        ended=derived.status in TERMINAL,
     )
-    if new.status is not facts.status:
-        return replace(expected, status=new.status, changed_at=now, queued=False), new.news
-    return facts if expected == facts else expected, ""
+    if derived.status is not facts.status:
+        return replace(expected, status=derived.status, changed_at=now, queued=False), derived.news
+    if expected == facts:
+        return facts, ""  # the same object, because `StepPlan.empty` compares by identity
+    return expected, ""
 
 
 def _derive_stopping_status(facts: DeploymentFacts, now: datetime) -> DerivedStatus:
     if facts.status is Status.SHUTTING_DOWN:
-        waits = any(is_part_end_awaited(part, now) for part in facts.parts.values())
+        must_wait = any(is_part_end_awaited(part, now) for part in facts.parts.values())
     else:
-        waits = not facts.failure  # programs see a shutdown, even of nothing
-    if facts.live or waits:
-        news = f"stopping: {facts.failure}" if facts.failure else "shutting down"
-        left_queue = facts.queued and not facts.failure
-        reason = facts.failure or ("" if left_queue else None)
-        return DerivedStatus(Status.SHUTTING_DOWN, news, reason, () if left_queue else None)
+        must_wait = not facts.failure  # API clients see ShuttingDown even if nothing was running
+    if facts.live or must_wait:
+        if facts.failure:
+            return DerivedStatus(Status.SHUTTING_DOWN, f"stopping: {facts.failure}", facts.failure)
+        if facts.queued:  # the reasons for waiting no longer apply
+            return DerivedStatus(Status.SHUTTING_DOWN, "shutting down", reason="", reasons=())
+        return DerivedStatus(Status.SHUTTING_DOWN, "shutting down")
     if facts.failure:
         return DerivedStatus(Status.FAILED, facts.failure, facts.failure)
-    names = sorted(
-        {
-            wording.format_host_name(facts, instance)
-            for instance in facts.instances
-            if instance.cause == Cause.UNCONFIRMED
-        }
-    )
-    news = f"asked to stop, {', '.join(names)} not reached yet" if names else "everything is stopped"
+    unconfirmed = (instance for instance in facts.instances if instance.cause == Cause.UNCONFIRMED)
+    hosts = sorted({wording.format_host_name(facts, instance) for instance in unconfirmed})
+    news = f"asked to stop, {', '.join(hosts)} not reached yet" if hosts else "everything is stopped"
     return DerivedStatus(Status.COMPLETED, news, "")
 
 
@@ -81,17 +79,15 @@ def _derive_updating_status(facts: DeploymentFacts) -> DerivedStatus | None:
     if facts.update is None:
         return None
     progress = wording.describe_update_progress(facts.update)
-    # While something has no place, the reason says why.
-    return DerivedStatus(
-        Status.UPDATING,
-        progress,
-        None if facts.missing and facts.reasons else progress,
-        None if facts.missing else (),
-    )
+    if not facts.missing:
+        return DerivedStatus(Status.UPDATING, progress, reason=progress, reasons=())
+    if facts.reasons:  # keep the explanation of why an allocation cannot be placed
+        return DerivedStatus(Status.UPDATING, progress)
+    return DerivedStatus(Status.UPDATING, progress, reason=progress)
 
 
 def _derive_placing_status(facts: DeploymentFacts) -> DerivedStatus | None:
-    """Return the status while something lacks a place; None if everything has one."""
+    """Return the status while an allocation is being placed, or None if all are placed."""
     held = list(facts.list_in_phase(Phase.HELD))
     if not facts.launching:
         held += (
@@ -102,31 +98,35 @@ def _derive_placing_status(facts: DeploymentFacts) -> DerivedStatus | None:
     unconfirmed = has_unconfirmed_commit(facts)
     if not (facts.missing or held or unconfirmed):
         return None
-    earlier = (
+    dispatched = (
         instance
         for instance in facts.instances
         if instance.desired is Desired.RUN and not (unconfirmed or facts.asleep)
     )
-    if not facts.launching or any(instance.active or facts.job is None for instance in earlier):
+    if not facts.launching or any(instance.active or facts.job is None for instance in dispatched):
         nodes = dict.fromkeys(
             (*facts.list_ensemble_nodes(facts.missing), *(instance.node for instance in held))
         )
         if facts.returning:
             news = f"paused: {format_instance_names(facts.returning.values())}"
             return DerivedStatus(Status.UPDATING, news, waits_for_machine=not facts.live)
-        waits = not facts.live and any(instance.interruption for instance in facts.current.values())
+        interrupted = not facts.live and any(instance.interruption for instance in facts.current.values())
         news = f"placing {', '.join(nodes)} again"
-        return DerivedStatus(Status.UPDATING, news, _describe_due_checkpoint(facts), waits_for_machine=waits)
+        return DerivedStatus(
+            Status.UPDATING, news, _describe_due_checkpoint(facts), waits_for_machine=interrupted
+        )
     if facts.status is Status.PROVISIONING and not facts.missing:
-        return None  # its instances have stood by, so it does not go back to Committing
-    won = facts.bidding.machines.values() if isinstance(facts.bidding, RoundWon) else ()
-    if facts.status is Status.PROVISIONING or not (won or held or unconfirmed):
+        return None  # its instances were on standby, and the status must not return to Committing
+    winners = facts.bidding.machines.values() if isinstance(facts.bidding, RoundWon) else ()
+    if facts.status is Status.PROVISIONING or not (winners or held or unconfirmed):
         return DerivedStatus(
             Status.PREPARING, facts.reason or ("waking" if facts.asleep else "asking for bids again")
         )
-    machines = {machine.name for machine in won} or {instance.machine.name for instance in facts.live}
-    reason = facts.unlinked and f"waiting for the private network: {facts.unlinked}"
-    return DerivedStatus(Status.COMMITTING, f"committing on {', '.join(sorted(machines))}", reason, ())
+    machine_names = {machine.name for machine in winners} or {
+        instance.machine.name for instance in facts.live
+    }
+    reason = f"waiting for the private network: {facts.unlinked}" if facts.unlinked else ""
+    return DerivedStatus(Status.COMMITTING, f"committing on {', '.join(sorted(machine_names))}", reason, ())
 
 
 def _describe_due_checkpoint(facts: DeploymentFacts) -> str | None:
@@ -136,58 +136,50 @@ def _describe_due_checkpoint(facts: DeploymentFacts) -> str | None:
 
 
 def _add_offline_machines(facts: DeploymentFacts, derived: DerivedStatus, now: datetime) -> DerivedStatus:
-    """Return the status with the offline machines for which it waits. What is placed elsewhere waits for none."""
+    """Add the offline machines to the reason of a status. Instances that will be placed elsewhere do not count."""
     if derived.status not in (Status.RUNNING, Status.UPDATING):
         return derived
-    waits = [
-        describe_wait(instance.machine.name, since, now)
-        for instance in facts.live
-        if (since := facts.find_offline_time(instance))
-        if not (instance.leased or (instance.fenced and instance.machine.lost_at))
-    ]
-    if not waits:
+    wait_reasons = []
+    for instance in facts.live:
+        offline_since = facts.find_offline_time(instance)
+        will_relocate = instance.leased or (instance.fenced and instance.machine.lost_at)
+        if offline_since and not will_relocate:
+            wait_reasons.append(describe_wait(instance.machine.name, offline_since, now))
+    if not wait_reasons:
         return derived
-    reason = "; ".join(filter(None, dict.fromkeys([*waits, derived.reason])))
-    return replace(derived, reason=reason, waits_for_machine=len(waits) == len(facts.live))
+    reason = "; ".join(filter(None, dict.fromkeys([*wait_reasons, derived.reason])))
+    return replace(derived, reason=reason, waits_for_machine=len(wait_reasons) == len(facts.live))
 
 
 def _derive_status_with_standbys(facts: DeploymentFacts, now: datetime) -> DerivedStatus:
-    """Return the status once everything has a place. It does not end before its standbys, and says which it lacks."""
-    new = _add_offline_machines(facts.primaries, _derive_placed_status(facts.primaries, now), now)
-    if new.status in TERMINAL and facts.live:
+    """Return the status of a placed deployment, naming missing standbys. It is not final while a standby is live."""
+    derived = _add_offline_machines(facts.primaries, _derive_placed_status(facts.primaries, now), now)
+    if derived.status in TERMINAL and facts.live:
         return DerivedStatus(Status.RUNNING if facts.status in TERMINAL else facts.status, "it stands by")
-    if new.status is not Status.RUNNING or new.started or not facts.redundant:
-        return new
-    short = wording.describe_missing_standbys(standby.count_missing_standbys(facts), facts.reasons)
-    return replace(new, reason="; ".join(filter(None, (new.reason, short))), reasons=None if short else ())
+    if derived.status is not Status.RUNNING or derived.started or not facts.redundant:
+        return derived
+    shortage = wording.describe_missing_standbys(standby.count_missing_standbys(facts), facts.reasons)
+    reason = "; ".join(filter(None, (derived.reason, shortage)))
+    return replace(derived, reason=reason, reasons=None if shortage else ())
 
 
 def _derive_placed_status(facts: DeploymentFacts, now: datetime) -> DerivedStatus:
-    """Return the status once everything has a place."""
-    restless, problem = facts.trouble.restless, facts.trouble.text
+    """Return the status once all allocations are placed."""
+    crash_looping = facts.trouble.restless
+    problem = facts.trouble.text
     # A version that replaces nothing ends its update at once, also before anything has started.
     if facts.launching or facts.status in (Status.UPDATING, Status.COMMITTING):
-        # Programs see Provisioning even if the first report says that everything runs.
+        # API clients see Provisioning even if the first report says that everything runs.
         if facts.status is Status.COMMITTING or _is_starting(facts, now):
-            again = facts.status in TERMINAL
-            status = Status.PROVISIONING if facts.launching else Status.UPDATING
-            leaving = ", ".join(
-                str(instance) for instance in facts.list_in_phase(Phase.RETIRING) if not instance.current
-            )
-            reason = (
-                f"waiting for the end of the former {leaving}" if leaving and not facts.launching else None
-            )
-            if facts.status is Status.COMMITTING:
-                reason = reason or ""
-            return DerivedStatus(status, "starting again" if again else "provisioning", reason)
-        if facts.launching and restless:
+            return _derive_starting_status(facts)
+        if facts.launching and crash_looping:
             return DerivedStatus(Status.PROVISIONING, "provisioning", problem, started=True)
-        started = format_count(len(facts.current), "allocation")
-        news = f"{started} started" if facts.launching else "everything is up"
+        allocation_count = format_count(len(facts.current), "allocation")
+        news = f"{allocation_count} started" if facts.launching else "everything is up"
         return DerivedStatus(Status.RUNNING, _describe_failures(facts) or news, "", (), started=True)
     if not facts.live:
         return _derive_final_status(facts)
-    if restless:
+    if crash_looping:
         return DerivedStatus(Status.PROVISIONING, f"not up: {problem}", problem)
     news = "a part of it starts again" if facts.status in TERMINAL else "everything is up"
     return DerivedStatus(
@@ -197,6 +189,18 @@ def _derive_placed_status(facts: DeploymentFacts, now: datetime) -> DerivedStatu
     )
 
 
+def _derive_starting_status(facts: DeploymentFacts) -> DerivedStatus:
+    status = Status.PROVISIONING if facts.launching else Status.UPDATING
+    news = "starting again" if facts.status in TERMINAL else "provisioning"
+    replaced = [instance for instance in facts.list_in_phase(Phase.RETIRING) if not instance.current]
+    if replaced and not facts.launching:
+        reason = f"waiting for the end of the former {format_instance_names(replaced)}"
+        return DerivedStatus(status, news, reason)
+    if facts.status is Status.COMMITTING:  # the reason of the commit no longer applies
+        return DerivedStatus(status, news, reason="")
+    return DerivedStatus(status, news)
+
+
 def _describe_failures(facts: DeploymentFacts) -> str:
     """Return how many allocations have failed, or "". The status passes through Running even if none could start."""
     failed = sum(instance.status is AllocationStatus.FAILED for instance in facts.current.values())
@@ -204,19 +208,15 @@ def _describe_failures(facts: DeploymentFacts) -> str:
 
 
 def _is_starting(facts: DeploymentFacts, now: datetime) -> bool:
-    """Say whether an instance has yet to get ready."""
+    """Return whether the deployment still waits for an instance to become ready."""
     tolerated = facts.unwaited.kept if now > facts.deadline_at else facts.unwaited.unhealthy
     # After a failed preparation, the other new instances may stand by until there is another version.
-    awaited_instances = (
-        (instance for instance in facts.live if not instance.new)
-        if _describe_failed_preparation(facts)
-        else facts.live
-    )
-    if any(
-        instance.retired or (not instance.ready and instance.name not in tolerated)
-        for instance in awaited_instances
-    ):
-        return True
+    preparation_failed = bool(_describe_failed_preparation(facts))
+    for instance in facts.live:
+        if instance.new and preparation_failed:
+            continue
+        if instance.retired or (not instance.ready and instance.name not in tolerated):
+            return True
     # The lease of a site that has not reported lately may be over.
     parts = (facts.parts[instance.site] for instance in facts.live if instance.site)
     return facts.launching and any(now - part.heard_at > (DEFAULT_LEASE + part.slack) / 2 for part in parts)
@@ -224,18 +224,18 @@ def _is_starting(facts: DeploymentFacts, now: datetime) -> bool:
 
 def _describe_failed_preparation(facts: DeploymentFacts) -> str:
     """Return why a successor does not take over, or ""."""
-    failed = (
-        instance for instance in facts.instances if instance.desired is Desired.STANDBY and not instance.live
-    )
-    return next(
-        (f"{wording.describe_failure(instance)}; its former version keeps running" for instance in failed), ""
-    )
+    for instance in facts.instances:
+        if instance.desired is Desired.STANDBY and not instance.live:
+            return f"{wording.describe_failure(instance)}; its former version keeps running"
+    return ""
 
 
 def _describe_failed_rollback(facts: DeploymentFacts) -> str:
-    """Return what an update could not take back, or ""."""
-    kept = format_instance_names(facts.current[name] for name in sorted(facts.held_back))
-    return kept and f"not at the wanted version, because going back has failed: {kept}"
+    """Describe the instances that a failed rollback has left at another version, or return ""."""
+    names = format_instance_names(facts.current[name] for name in sorted(facts.held_back))
+    if not names:
+        return ""
+    return f"not at the wanted version, because going back has failed: {names}"
 
 
 def _derive_final_status(facts: DeploymentFacts) -> DerivedStatus:
@@ -247,5 +247,5 @@ def _derive_final_status(facts: DeploymentFacts) -> DerivedStatus:
     ]
     if not failed:
         return DerivedStatus(Status.COMPLETED, "all allocations have completed", "")
-    text = wording.describe_failure(failed[0])
-    return DerivedStatus(Status.FAILED, text, text, wording.build_failure_reasons(facts, failed))
+    reason = wording.describe_failure(failed[0])
+    return DerivedStatus(Status.FAILED, reason, reason, wording.build_failure_reasons(facts, failed))

@@ -1,4 +1,4 @@
-"""The course of an update as a whole: it goes back, pauses or ends."""
+"""Decides when an update rolls back, pauses or finishes."""
 
 from __future__ import annotations
 
@@ -18,33 +18,35 @@ from node.pages.rules.formats import format_time_span
 
 
 def abort_failing_update(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """Give an update up if one of its instances fails, has no place, or takes too long."""
+    """Abort an update if one of its instances fails, cannot be placed, or misses the progress deadline."""
     if (update := facts.update) is None:
         return
-    bids = None if _should_retry_round(facts, update, now) else facts.bidding
-    if update.move is not None and (verdict := _judge_move(facts, update, update.move)):
-        yield verdict
+    bidding = None if _should_retry_round(facts, update, now) else facts.bidding
+    if update.move is not None and (move_action := _check_move_failure(facts, update, update.move)):
+        yield move_action
         return
     if update.move and update.back and (facts.missing or update.move.copying is not TransferState.DONE):
-        return  # it waits for the newest data, however long that takes
-    if isinstance(bids, RoundFailed) and not placement.map_former_machines(facts).keys().isdisjoint(
-        bids.nodes
-    ):
-        yield WidenPlacement(f"{', '.join(bids.nodes)} cannot be placed where it ran")
-        return
+        return  # the rollback of a move has no deadline, because it needs the newest data
+    # Checked before the failures below: if the former machine refuses, other machines get a round first.
+    if isinstance(bidding, RoundFailed):
+        former_machines = placement.map_former_machines(facts)
+        if any(node in former_machines for node in bidding.nodes):
+            yield WidenPlacement(f"{', '.join(bidding.nodes)} cannot be placed where it ran")
+            return
     if update.state is UpdateState.HALTED:
         return
     # An instance that a node or site has lost, or has not committed, is placed again.
-    tried = (
+    candidates = (
         instance
         for instance in facts.on_trial
         if instance.desired is not Desired.HOLD and not can_relocate(instance)
     )
-    if failed := [
+    failed = [
         instance
-        for instance in tried
+        for instance in candidates
         if rollout.has_failed(facts, instance) and not rollout.is_failure_tolerated(facts, instance)
-    ]:
+    ]
+    if failed:
         ended = [instance for instance in failed if instance.status is AllocationStatus.FAILED]
         yield _build_abort_action(
             facts,
@@ -54,63 +56,73 @@ def abort_failing_update(facts: DeploymentFacts, now: datetime) -> Iterator[Acti
             failed[0],
         )
     elif update.state is not UpdateState.PAUSED and now > _compute_progress_deadline(facts, update, now):
-        unready = [instance for instance in facts.on_trial if not instance.up]
-        lines = tuple(
-            wording.build_unready_reason(facts, instance, update.patience_s) for instance in unready
-        )
-        reason = lines[0]["message"] if lines else facts.reason or "it has made no progress"
-        if update.move and update.move.copying is not TransferState.DONE:
-            reason, lines = f"the volumes were not copied ({update.move.trouble or 'no progress'})", ()
-        begun = next((instance for instance in unready if not instance.new), None)
+        yield _build_timeout_action(facts, update)
+    elif isinstance(bidding, RoundFailed) and update.state is UpdateState.ROLLING:
         yield _build_abort_action(
-            facts, update, f"not ready within {format_time_span(update.patience_s)}: {reason}", lines, begun
+            facts, update, describe_placement_failure(bidding.nodes, bidding.lines), bidding.lines, None
         )
-    elif isinstance(bids, RoundFailed) and update.state is UpdateState.ROLLING:
-        yield _build_abort_action(
-            facts, update, describe_placement_failure(bids.nodes, bids.lines), bids.lines, None
-        )
-    elif isinstance(bids, CommitRefused) and bids.final and not update.back:
-        yield _build_abort_action(facts, update, f"commit refused: {bids.detail}", bids.lines, None)
+    elif isinstance(bidding, CommitRefused) and bidding.final and not update.back:
+        yield _build_abort_action(facts, update, f"commit refused: {bidding.detail}", bidding.lines, None)
+
+
+def _build_timeout_action(facts: DeploymentFacts, update: UpdateFacts) -> UpdateAction:
+    """Return the action that aborts an update at its progress deadline."""
+    unready = [instance for instance in facts.on_trial if not instance.up]
+    lines = tuple(wording.build_unready_reason(facts, instance, update.patience_s) for instance in unready)
+    if update.move and update.move.copying is not TransferState.DONE:
+        detail = f"the volumes were not copied ({update.move.trouble or 'no progress'})"
+        lines = ()
+    elif lines:
+        detail = lines[0]["message"]
+    else:
+        detail = facts.reason or "it has made no progress"
+    reason = f"not ready within {format_time_span(update.patience_s)}: {detail}"
+    first_dispatched = next((instance for instance in unready if not instance.new), None)
+    return _build_abort_action(facts, update, reason, lines, first_dispatched)
 
 
 def _should_retry_round(facts: DeploymentFacts, update: UpdateFacts, now: datetime) -> bool:
-    """Say whether a round has failed only because the site that it needs was silent, which may restart just now.
-
-    A move that has begun to copy waits for as long as its deadline allows: its copies go on where they were cut off.
-    So does every update for a site that is only late, and for guests that make way.
-    """
+    """Return whether a bidding round has failed for a temporary cause, which must not abort the update."""
     if not isinstance(facts.bidding, RoundFailed):
         return False
-    checks = {line["check"] for line in facts.bidding.lines}
+    if facts.bidding.late or facts.bidding.eviction_s:
+        return True  # a bid is late, or guests are being evicted to free capacity
+    # "peer" and "volume" come from machines that could never have taken it.
+    checks = {line["check"] for line in facts.bidding.lines} - {"peer", "volume"}
+    if checks != {"answer"}:
+        return False
+    # The required site is silent, and may be restarting. A move that has started copying waits until its deadline,
+    # because its transfers resume where they were interrupted.
     copying = update.move is not None and update.move.copied_at is not None and not update.back
-    within_grace = copying or now < update.changed_at + timedelta(seconds=NUMBERS.update_silence_s)
-    return bool(facts.bidding.late or facts.bidding.eviction_s) or (
-        within_grace and checks - {"peer", "volume"} == {"answer"}
-    )
+    return copying or now < update.changed_at + timedelta(seconds=NUMBERS.update_silence_s)
 
 
-def _judge_move(facts: DeploymentFacts, update: UpdateFacts, move: MoveFacts) -> UpdateAction | None:
+def _check_move_failure(facts: DeploymentFacts, update: UpdateFacts, move: MoveFacts) -> UpdateAction | None:
     if not update.back and move.copying is TransferState.FAILED:
         return RollBack(move.trouble, UpdateState.UNDOING)
     if update.back and isinstance(facts.bidding, RoundFailed) and not move.ran_elsewhere:
-        # The data is at home, and says where it runs.
+        # The newest data is still on the original machine, so ordinary placement will choose that machine.
         return FinishUpdate(update.reason, ROLLBACK_STATES[update.state])
     return None
 
 
 def _compute_progress_deadline(facts: DeploymentFacts, update: UpdateFacts, now: datetime) -> datetime:
-    """Return until when the next instance has to be up. Each one that is gives the others time again."""
-    moments = [now if facts.recoveries or facts.due_checkpoints else update.changed_at]
+    """Return the time by which the next instance must be up. Any progress extends the deadline."""
+    # Using `now` suspends the deadline while the update waits for a restore, a checkpoint or a task.
+    progress_times = [now if facts.recoveries or facts.due_checkpoints else update.changed_at]
     if (move := update.move) is not None:
         copied = move.copying in (TransferState.CAUGHT_UP, TransferState.DONE)
         waits_for_task = copied and rollout.is_move_waiting(facts)
-        moments.append(now if waits_for_task else move.copied_at or update.changed_at)
+        if waits_for_task:
+            progress_times.append(now)
+        else:
+            progress_times.append(move.copied_at or update.changed_at)
     for instance in facts.on_trial:
         if instance.up and instance.up_at is not None:
             policy = facts.resolve_update_policy(instance.name)
-            moments.append(instance.up_at + timedelta(seconds=max(policy.delay_s, policy.monitor_s)))
-    drain_s = max((wanted.spec.drain_s for wanted in update.other.values()), default=0.0)
-    return max(moments) + timedelta(seconds=update.patience_s + drain_s)
+            progress_times.append(instance.up_at + timedelta(seconds=max(policy.delay_s, policy.monitor_s)))
+    drain_s = max((desired.spec.drain_s for desired in update.other.values()), default=0.0)
+    return max(progress_times) + timedelta(seconds=update.patience_s + drain_s)
 
 
 def _build_abort_action(
@@ -134,7 +146,7 @@ def _build_abort_action(
 
 
 def finish_or_pause_update(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """End an update whose instances all work, or pause it after its canaries."""
+    """Finish an update whose instances are all up, or pause it after its canaries."""
     update = facts.update
     if update is None or update.state in (UpdateState.PAUSED, UpdateState.HALTED):
         return
@@ -153,7 +165,7 @@ def finish_or_pause_update(facts: DeploymentFacts, now: datetime) -> Iterator[Ac
 
 
 def _find_failure_at_origin(facts: DeploymentFacts) -> Instance | None:
-    """Return an instance that has failed before its turn, if a move has brought nothing to another machine."""
+    """Return an instance that failed on its original machine, if a move has no new instances."""
     if (move := facts.move) is None or facts.on_trial:
         return None
     at_origin = (instance for instance in facts.current.values() if instance.node in move.origins)
@@ -161,7 +173,7 @@ def _find_failure_at_origin(facts: DeploymentFacts) -> Instance | None:
 
 
 def cancel_update_on_stop(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
-    """End the update of a deployment that stops. It starts again with the version that was up last."""
+    """Cancel the update of a stopping deployment, so that a later start uses the last working version."""
     if (update := facts.update) is None:
         return
     if update.back:

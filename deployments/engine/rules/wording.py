@@ -1,4 +1,4 @@
-"""The sentences and lines in which the rules give their reasons."""
+"""Builds the messages and structured reasons that the rules attach to their actions."""
 
 from __future__ import annotations
 
@@ -32,10 +32,13 @@ def describe_standby_refusal(machine: MachineFacts) -> str:
 
 def describe_missing_standbys(missing: Mapping[str, tuple[int, int]], lines: Sequence[ReasonLine]) -> str:
     """Return which ensemble nodes lack standbys, with the first reason."""
-    short = ", ".join(
-        f"{node} has {has} of {format_count(needs, 'standby')}" for node, (has, needs) in missing.items()
+    shortage = ", ".join(
+        f"{node} has {existing} of {format_count(needed, 'standby')}"
+        for node, (existing, needed) in missing.items()
     )
-    return f"{short}: {describe_reason(lines[0])}" if short and lines else short
+    if shortage and lines:
+        return f"{shortage}: {describe_reason(lines[0])}"
+    return shortage
 
 
 def build_no_machine_reason(node: str) -> ReasonLine:
@@ -64,18 +67,22 @@ def describe_trial_failure(instance: Instance) -> str:
         return describe_failure(instance)
     if instance.health == HealthState.UNHEALTHY:
         return f"{instance} is unhealthy: {instance.health_detail}"
-    last = f", most recently: {describe_cause(instance.cause, instance.detail)}" if instance.cause else ""
+    last_cause = (
+        f", most recently: {describe_cause(instance.cause, instance.detail)}" if instance.cause else ""
+    )
     if instance.early_ends < NUMBERS.update_early_ends_max:
-        return f"{instance} has ended while it was monitored{last}"
-    return f"{instance} has ended {instance.early_ends} times before it was up{last}"
+        return f"{instance} has ended while it was monitored{last_cause}"
+    return f"{instance} has ended {instance.early_ends} times before it was up{last_cause}"
 
 
 def describe_update_progress(update: UpdateFacts) -> str:
     """Return what an update is doing."""
     if (move := update.move) is not None:
         origins = ", ".join(dict.fromkeys(machine.name for machine in move.origins.values()))
-        doing = f"moving back to {origins}: {update.reason}" if update.back else f"moving away from {origins}"
-        return doing + (f"; the volumes wait: {move.trouble}" if move.trouble else "")
+        delay_note = f"; the volumes wait: {move.trouble}" if move.trouble else ""
+        if update.back:
+            return f"moving back to {origins}: {update.reason}{delay_note}"
+        return f"moving away from {origins}{delay_note}"
     if update.back:
         return f"going back to version {update.previous}: {update.reason}"
     if update.state is UpdateState.ROLLING:
@@ -124,31 +131,27 @@ def _format_time_limit(allowed_s: float) -> str:
 
 
 def build_unready_reason(facts: DeploymentFacts, instance: Instance, allowed_s: float) -> ReasonLine:
-    """Return how far an instance had come at a deadline."""
+    """Return a reason that describes the progress of an instance that has missed a deadline."""
     check = "deadline"
     if instance.status is AllocationStatus.PENDING:
-        standing_by = "preparing" if instance.desired is Desired.STANDBY and not instance.prepared else ""
-        state = (
-            instance.progress
-            or standing_by
-            or ("starting" if instance.begun or instance.site else "waiting for others")
-        )
+        state = _describe_pending_state(instance)
         message = f"{instance} had not started: {state}"
         hint = f"{MORE_TIME_HINT}, or see what it waits for: {DMS} show {facts.id[:8]}"
     elif instance.awaited_to_end:
-        state, hint = "still running", f"see its log, or {MORE_TIME_HINT}"
+        state = "still running"
+        hint = f"see its log, or {MORE_TIME_HINT}"
         message = f"{instance} had not completed, and others wait for it (ready_when: completed)"
     elif instance.health == HealthState.NONE:
-        state, hint = instance.progress or "not up", f"see its log, or {MORE_TIME_HINT}"
-        message = f"{instance} had started, but was not up" + (
-            f": {instance.progress}" if instance.progress else ""
-        )
+        state = instance.progress or "not up"
+        hint = f"see its log, or {MORE_TIME_HINT}"
+        message = f"{instance} had started, but was not up"
+        if instance.progress:
+            message += f": {instance.progress}"
     else:
-        check, state = "health", f"not healthy: {instance.health_detail or 'not checked yet'}"
-        message, hint = (
-            f"{instance} had started, but was {state}",
-            f"see its log and its healthcheck, or {MORE_TIME_HINT}",
-        )
+        check = "health"
+        state = f"not healthy: {instance.health_detail or 'not checked yet'}"
+        message = f"{instance} had started, but was {state}"
+        hint = f"see its log and its healthcheck, or {MORE_TIME_HINT}"
     return fill_reason_fields(
         {
             "needed": _format_time_limit(allowed_s),
@@ -162,8 +165,18 @@ def build_unready_reason(facts: DeploymentFacts, instance: Instance, allowed_s: 
     )
 
 
+def _describe_pending_state(instance: Instance) -> str:
+    if instance.progress:
+        return instance.progress
+    if instance.desired is Desired.STANDBY and not instance.prepared:
+        return "preparing"
+    if instance.begun or instance.site:
+        return "starting"
+    return "waiting for others"
+
+
 def describe_eviction(facts: DeploymentFacts, action: Evict) -> str:
-    """Return the timeline's sentence about paused instances."""
+    """Return the timeline message about paused instances."""
     text = f"{action.reason}: pausing {action.subject}"[:800]
     if facts.job is not None:
         return text
@@ -174,15 +187,15 @@ def describe_eviction(facts: DeploymentFacts, action: Evict) -> str:
 
 
 def describe_lost_files(facts: DeploymentFacts, action: Retire) -> str:
-    """Return which kept containers go although no new version replaces them, or ""."""
+    """Return a warning about kept containers that are removed although their version is unchanged, or ""."""
     losing = [
         instance
         for instance in action.instances
         if instance.current
         and instance.begun
-        and (wanted := facts.version.get(instance.name))
-        and wanted.hash == instance.hash
-        and wanted.spec.workload.keep_container
+        and (desired := facts.version.get(instance.name))
+        and desired.hash == instance.hash
+        and desired.spec.workload.keep_container
     ]
     if not losing or facts.job is not None:
         return ""
