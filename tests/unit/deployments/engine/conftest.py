@@ -16,44 +16,46 @@ from deployments.engine.observe import load_deployment_facts
 from deployments.engine.plan import StepPlan
 from deployments.models import Deployment
 
-OF_DEPLOYMENT = ("desired", "failure", "status", "reason", "running_at", "ended", "queued")
+DEPLOYMENT_FIELDS = ("desired", "failure", "status", "reason", "running_at", "ended", "queued")
 # Only people read these.
-WORDS = ("detail", "health_detail", "progress", "exit_code")
+DISPLAY_FIELDS = ("detail", "health_detail", "progress", "exit_code")
 
 
 @pytest.fixture(autouse=True)
-def foreseen(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hold `effects.predict_facts_after` and `apply` together.
+def check_predicted_facts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Check that `effects.predict_facts_after` predicts what `apply` stores.
 
-    Later rules, the property test and `./dms plan` rely on the first.
+    Later rules, the property test and `./dms plan` rely on the prediction.
     """
 
     def checked(plans: dict[Deployment, StepPlan], now: datetime) -> None:
         apply_plans(plans, now)
         counted = connection.queries_logged or connection.execute_wrappers
-        # What comes of bids is not known before.
+        # The result of bidding cannot be predicted.
         for deployment, plan in plans.items():
             if not counted and not plan.placement_action:
                 stored = load_deployment_facts(Deployment.objects.get(pk=deployment.pk), now)
-                assert _essence(stored) == _essence(plan.expected), list(map(str, plan.actions))
+                assert _flatten_facts(stored) == _flatten_facts(plan.expected), list(map(str, plan.actions))
 
     monkeypatch.setattr(advance, "apply_plans", checked)
 
 
-def _essence(facts: DeploymentFacts) -> dict[str, Any]:
-    seen = (one for one in facts.instances if one.current or one.live or not one.retired)
+def _flatten_facts(facts: DeploymentFacts) -> dict[str, Any]:
+    seen = (
+        instance for instance in facts.instances if instance.current or instance.live or not instance.retired
+    )
     return (
-        {name: getattr(facts, name) for name in OF_DEPLOYMENT}
+        {name: getattr(facts, name) for name in DEPLOYMENT_FIELDS}
         | {
-            f"{one.key} {name}": value
-            for one in seen
-            for name, value in asdict(one).items()
-            if name not in WORDS
+            f"{instance.key} {name}": value
+            for instance in seen
+            for name, value in asdict(instance).items()
+            if name not in DISPLAY_FIELDS
         }
         | {
             f"{site} {name}": value
-            for site, one in facts.parts.items()
-            for name, value in asdict(one).items()
+            for site, part in facts.parts.items()
+            for name, value in asdict(part).items()
         }
-        | {f"{one.id} stopping": one.stopping for one in facts.predecessors}
+        | {f"{predecessor.id} stopping": predecessor.stopping for predecessor in facts.predecessors}
     )

@@ -1,4 +1,4 @@
-"""The engine: each situation leads where the table says, and nothing is held once a deployment has ended."""
+"""Deployments pass through the expected statuses, and hold no resources after they end."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.unit.deployments import world
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
-def statuses(deployment: Deployment) -> list[str]:
+def list_status_changes(deployment: Deployment) -> list[str]:
     return [event.data["to"] for event in deployment.events.filter(kind="status")]
 
 
@@ -37,7 +37,7 @@ def shut_down(deployment: Deployment) -> None:
     Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
 
 
-def test_a_task_goes_all_the_way() -> None:
+def test_task_passes_through_all_statuses_to_completed() -> None:
     node, owner = world.make_node(), world.make_owner()
     deployment = world.submit(node, owner, world.ensemble({"one": world.allocation()}))
     assert deployment_advance(deployment.pk) == states.PROVISIONING
@@ -51,11 +51,17 @@ def test_a_task_goes_all_the_way() -> None:
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert world.ended(row, "completed")
     assert deployment_advance(deployment.pk) == states.COMPLETED
-    assert statuses(deployment) == ["Preparing", "Committing", "Provisioning", "Running", "Completed"]
+    assert list_status_changes(deployment) == [
+        "Preparing",
+        "Committing",
+        "Provisioning",
+        "Running",
+        "Completed",
+    ]
     assert not Reservation.objects.exists()
 
 
-def test_a_placement_on_this_site_sends_no_task_but_the_start(
+def test_local_placement_enqueues_only_the_sync_task(
     monkeypatch: pytest.MonkeyPatch, django_capture_on_commit_callbacks: Any
 ) -> None:
     sent: list[str] = []
@@ -68,7 +74,7 @@ def test_a_placement_on_this_site_sends_no_task_but_the_start(
     assert sent == ["workers.tasks.execute.sync"]
 
 
-def migrating() -> Deployment:
+def start_migration() -> Deployment:
     """A service that waits until a task before it has completed, which runs now."""
     first = world.allocation(ready_when="completed")
     tree = world.ensemble({"migrate": first, "web": world.allocation("service", depends_on=["migrate"])})
@@ -80,8 +86,8 @@ def migrating() -> Deployment:
     return deployment
 
 
-def test_a_start_waits_until_a_task_has_completed() -> None:
-    deployment = migrating()
+def test_dependent_starts_after_its_task_completes() -> None:
+    deployment = start_migration()
     late = Deployment.objects.get(pk=deployment.pk)
     assert (
         "migrate had not completed, and others wait for it"
@@ -100,24 +106,24 @@ def test_a_start_waits_until_a_task_has_completed() -> None:
 
 
 @pytest.mark.parametrize("cause", ["exit_code", "stopped"])
-def test_what_waits_for_a_task_that_never_completes_fails_with_it(cause: str) -> None:
-    deployment = migrating()
+def test_launch_fails_if_an_awaited_task_does_not_complete(cause: str) -> None:
+    deployment = start_migration()
     migrate = deployment.allocations.get(name="migrate")
     if cause == "stopped":
         Allocation.objects.filter(pk=migrate.pk).update(desired="stop")
     assert world.ended(migrate, cause, 1)
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
-    said = {
+    expected_reasons = {
         "exit_code": "here.migrate failed with exit code",
         "stopped": "here.migrate was stopped, but others wait",
     }
-    assert deployment.reason.startswith(said[cause])
+    assert deployment.reason.startswith(expected_reasons[cause])
     assert deployment.reasons
     assert deployment.allocations.get(name="web").attempt == 0
 
 
-def test_a_level_waits_for_the_one_before() -> None:
+def test_dependent_starts_after_the_previous_level() -> None:
     node, owner = world.make_node(), world.make_owner()
     tree = world.ensemble(
         {"web": world.allocation("service"), "client": world.allocation(depends_on=["web"])}
@@ -135,7 +141,7 @@ def test_a_level_waits_for_the_one_before() -> None:
     assert deployment_advance(deployment.pk) == states.RUNNING
 
 
-def test_a_refused_bid_names_every_number() -> None:
+def test_refused_bid_reports_needed_and_available_resources() -> None:
     node, owner = world.make_node(), world.make_owner()
     big = world.allocation(
         resources={"cpu": {"cores": 64}, "ram": {"size": 900}, "disk": {"size": 1}}, executor="process"
@@ -167,7 +173,7 @@ def test_nodes_of_one_ensemble_must_fit_together() -> None:
     assert not Reservation.objects.exists()
 
 
-def test_a_failed_start_stops_the_rest_and_fails_with_the_reason() -> None:
+def test_failed_start_stops_other_allocations_and_fails_the_deployment() -> None:
     node, owner = world.make_node(), world.make_owner()
     tree = world.ensemble({"good": world.allocation("service"), "bad": world.allocation("service")})
     deployment = world.submit(node, owner, tree)
@@ -198,7 +204,7 @@ def test_a_service_that_exits_by_itself_has_failed() -> None:
     assert (row.status, row.reason) == (Allocation.Status.FAILED, "exited")
 
 
-def test_the_deadline_ends_what_does_not_start() -> None:
+def test_launch_fails_at_its_deadline() -> None:
     node, owner = world.make_node(), world.make_owner()
     deployment = world.submit(node, owner, world.ensemble({"one": world.allocation()}), deadline_s=5)
     deployment_advance(deployment.pk)
@@ -212,7 +218,7 @@ def test_the_deadline_ends_what_does_not_start() -> None:
 
 @pytest.mark.parametrize("phase", [states.PREPARING, states.COMMITTING, states.PROVISIONING])
 @pytest.mark.parametrize("too_late", [False, True])
-def test_a_stop_and_a_deadline_free_everything_in_each_phase(
+def test_stop_or_deadline_releases_all_reservations_in_each_phase(
     phase: str, too_late: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, owner = world.make_node(), world.make_owner()
@@ -277,7 +283,7 @@ SHAPES = st.lists(st.sampled_from(["task", "service"]), min_size=1, max_size=3)
     max_examples=examples(60), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 @given(SHAPES, st.booleans(), STEPS)
-def test_any_order_of_reports_ends_clean(shapes: list[str], chained: bool, steps) -> None:
+def test_any_order_of_reports_leaves_no_reservations(shapes: list[str], chained: bool, steps) -> None:
     node, owner = world.make_node(), world.make_owner()
     tree = {}
     for number, kind in enumerate(shapes):
@@ -286,7 +292,7 @@ def test_any_order_of_reports_ends_clean(shapes: list[str], chained: bool, steps
     document = world.ensemble(tree)
     deployment = world.submit(node, owner, document)
     for step, index, cause in steps:
-        act(deployment, step, index, cause)
+        apply_step(deployment, step, index, cause)
     shut_down(deployment)
     for _ in range(12):
         status = deployment_advance(deployment.pk)
@@ -296,7 +302,7 @@ def test_any_order_of_reports_ends_clean(shapes: list[str], chained: bool, steps
             world.ended(row, "stopped", None)
     deployment.refresh_from_db()
     assert deployment.status in states.TERMINAL
-    moves = statuses(deployment)
+    moves = list_status_changes(deployment)
     assert all(b in states.TRANSITIONS[a] for a, b in zip(moves, moves[1:], strict=False))
     assert not deployment.allocations.exclude(status__in=states.ALLOCATION_TERMINAL).exists()
     assert not Reservation.objects.filter(deployment_id=deployment.pk).exists()
@@ -304,7 +310,7 @@ def test_any_order_of_reports_ends_clean(shapes: list[str], chained: bool, steps
     assert deployment.status == states.COMPLETED or deployment.reason
 
 
-def act(deployment: Deployment, step: str, index: int, cause: str) -> None:
+def apply_step(deployment: Deployment, step: str, index: int, cause: str) -> None:
     rows = list(deployment.allocations.all())
     row = rows[index % len(rows)] if rows else None
     if step == "advance":
@@ -319,7 +325,7 @@ def act(deployment: Deployment, step: str, index: int, cause: str) -> None:
         Deployment.objects.filter(pk=deployment.pk).update(deadline_at=timezone.now() - timedelta(seconds=1))
 
 
-def test_how_it_has_ended_is_told_apart() -> None:
+def test_outcome_distinguishes_completed_failed_stopped_and_cancelled() -> None:
     node, owner = world.make_node(), world.make_owner()
 
     def ended(kind: str, started: bool, cause: str = "") -> str:
@@ -342,7 +348,7 @@ def test_how_it_has_ended_is_told_apart() -> None:
     assert ended("service", False) == "cancelled"
 
 
-def test_the_sweep_passes_over_what_only_has_to_start() -> None:
+def test_sweep_skips_a_deployment_that_only_waits_for_its_worker() -> None:
     node = world.make_node()
     tree = {"first": world.allocation("service"), "later": world.allocation("service", depends_on=["first"])}
     deployment = world.submit(node, world.make_owner(), world.ensemble(tree))

@@ -1,4 +1,4 @@
-"""The engine keeps its six rules in any order of wishes, losses, cuts, crashes and repeated messages.
+"""The engine keeps its six rules in any order of commands, losses, partitions, crashes and repeated messages.
 
 `--hypothesis-show-statistics` shows how often the examples reach each action and each change of status.
 """
@@ -33,11 +33,11 @@ from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from tests.support.examples import search_length, search_seed
 from tests.unit.deployments.engine.any_order import moves, rules, standbys, updates
-from tests.unit.deployments.engine.any_order.network import COPIES, NODES, Network, Step, wanted
+from tests.unit.deployments.engine.any_order.network import NODES, REPLICAS, Network, Step, wanted
 
 pytestmark = pytest.mark.slow
 
-# Within a message, a start, a stop, a lease, the patience for a site that starts something, and a commit.
+# Within a message, a start, a stop, a lease, the timeout for a site that starts something, and a commit.
 PAUSES = st.sampled_from([5.0, 0.0, 0.1, 0.5, 1.0, 15.0, 30.0, 45.0, 80.0, 320.0])
 # Within the bids, the first copy, the gap and the start of a move.
 MOMENTS = st.sampled_from([0.1, 2.0, 5.0, 7.0, 9.0, 11.0, 14.0, 45.0])
@@ -55,7 +55,7 @@ POLICIES = st.none() | st.builds(
     max_failure_ratio=st.sampled_from([0.0, 0.0, 0.4]),
 )
 # What a version adds to the one before it, or drops.
-TOGGLED = st.sampled_from([(), (), ("mail", "cache"), ("cache",), ("migrate",), COPIES, COPIES[2:]])
+TOGGLED = st.sampled_from([(), (), ("mail", "cache"), ("cache",), ("migrate",), REPLICAS, REPLICAS[2:]])
 QUIET_S = 70.0
 # Names and numbers, which the statistics leave out.
 NAMED = r"\w+[-.]\w+|\b(home|near|far|shop|post|memory|pool)\b|\d+"
@@ -77,7 +77,7 @@ class AnyOrder(RuleBasedStateMachine):
         pin=st.none() | WHICH,
         tight=st.sets(WHICH),
         redundancy=st.dictionaries(st.sampled_from(["shop", "post"]), st.integers(1, 2)),
-        more=st.sampled_from([("mail",), ("mail", "migrate"), COPIES]),
+        more=st.sampled_from([("mail",), ("mail", "migrate"), REPLICAS]),
         weather=WEATHERS,
         pause_s=PAUSES,
     )
@@ -101,36 +101,36 @@ class AnyOrder(RuleBasedStateMachine):
         self.network.tight = {list(self.network.nodes.values())[which] for which in tight}
         version = self._version({}, {"db", "web", *more})
         self.deployment = Orchestrated(self.network, self.network.home, "d0", version)
-        self._pass(pause_s)
+        self._advance_time(pause_s)
 
     @rule(pause_s=PAUSES, weather=WEATHERS)
     def change_the_weather(self, pause_s: float, weather: Weather) -> None:
         self.network.weather = weather
-        self._pass(pause_s)
+        self._advance_time(pause_s)
 
     @precondition(lambda self: self.may_disturb())
     @rule(name=NAMES, stop=st.booleans(), pause_s=PAUSES)
     def stop_start_or_restart_an_allocation(self, name: str, stop: bool, pause_s: float) -> None:
         facts = self.deployment.rows
-        one = facts.current.get(name) if name in facts.version else None
-        if one is not None and facts.ended:
-            self._start_deployment(one)
-        elif one is not None and self._takes_wishes() and not one.retired:
-            if stop and one.live and one.active:
-                self.deployment.stop_allocation(one)
-            elif not one.new or not one.live:
-                self.deployment.start_allocation(one)
-        self._pass(pause_s)
+        instance = facts.current.get(name) if name in facts.version else None
+        if instance is not None and facts.ended:
+            self._start_deployment(instance)
+        elif instance is not None and self._accepts_commands() and not instance.retired:
+            if stop and instance.live and instance.active:
+                self.deployment.stop_allocation(instance)
+            elif not instance.new or not instance.live:
+                self.deployment.start_allocation(instance)
+        self._advance_time(pause_s)
 
     @precondition(lambda self: self.may_disturb())
     @rule(pause_s=PAUSES, again_s=st.none() | PAUSES)
     def stop_and_start_the_deployment(self, pause_s: float, again_s: float | None) -> None:
         if self.network.home.up and not self.deployment.rows.ended:
             self.deployment.stop()
-        self._pass(pause_s)
+        self._advance_time(pause_s)
         if again_s is not None:
             self._start_deployment()
-            self._pass(again_s, more=True)
+            self._advance_time(again_s, more=True)
 
     @rule(
         changed=st.sets(NAMES) | st.just(set(NODES)),
@@ -152,21 +152,21 @@ class AnyOrder(RuleBasedStateMachine):
         facts = self.deployment.rows
         able = self._may_start() if facts.ended else self.network.home.up and facts.desired is Desired.RUN
         if able and not (self.deployment.predecessors or facts.move):
-            kept = {name: one for name, one in facts.version.items() if name not in changed}
+            kept = {name: desired for name, desired in facts.version.items() if name not in changed}
             version = self._version(kept, facts.version.keys() ^ toggled, flaw, policy)
             self.deployment.change_to(version, canary=canary)
-        self._pass(pause_s)
+        self._advance_time(pause_s)
 
     @precondition(lambda self: self.deployment.rows.update is not None)
     @rule(promote=st.booleans(), pause_s=PAUSES)
     def promote_or_cancel_the_update(self, promote: bool, pause_s: float) -> None:
         update = self.deployment.rows.update
-        if update and self._takes_wishes() and not update.back:
+        if update and self._accepts_commands() and not update.back:
             if promote and update.canary and update.state is not UpdateState.HALTED:
                 self.deployment.promote()
             else:
                 self.deployment.cancel()
-        self._pass(pause_s)
+        self._advance_time(pause_s)
 
     @precondition(lambda self: self.may_disturb())
     @rule(broken=st.booleans(), pause_s=PAUSES)
@@ -174,38 +174,38 @@ class AnyOrder(RuleBasedStateMachine):
         home, before = self.network.home, self.deployment.rows.version
         if home.up:
             version = self._version({}, set(before), Flaw.NO_IMAGE if broken else None)
-            unfinished = [one for one in home.deployments.values() if not one.rows.ended]
+            unfinished = [deployment for deployment in home.deployments.values() if not deployment.rows.ended]
             self.deployment = Orchestrated(
                 self.network, home, f"d{len(home.deployments)}", version, unfinished
             )
-        self._pass(pause_s)
+        self._advance_time(pause_s)
 
     @precondition(lambda self: self.may_disturb())
     @rule(names=st.just(set(NODES)) | st.sets(NAMES), fails=st.booleans(), pause_s=PAUSES)
     def let_programs_end(self, names: set[str], fails: bool, pause_s: float) -> None:
         status = AllocationStatus.FAILED if fails else AllocationStatus.COMPLETED
-        for node, deployment, one in list(self.network.executions()):
-            if node.works and one.name in names:
-                deployment.worker.end(one.key, status, "exit_code")
-        self._pass(pause_s)
+        for node, deployment, instance in list(self.network.executions()):
+            if node.works and instance.name in names:
+                deployment.worker.end(instance.key, status, "exit_code")
+        self._advance_time(pause_s)
 
     @precondition(lambda self: self.may_disturb())
     @rule(which=WHICH, pause_s=PAUSES, ends=st.booleans())
     def switch_a_machine_off(self, which: int, pause_s: float, ends: bool) -> None:
         node = self._node(which)
-        self._for_a_while(lambda away: faults.power(self.network, node, on=not away), pause_s, ends=ends)
+        self._inject_fault(lambda away: faults.power(self.network, node, on=not away), pause_s, ends=ends)
 
     @precondition(lambda self: self.may_disturb())
     @rule(which=WHICH, pause_s=PAUSES, ends=st.booleans())
     def cut_a_machine_off(self, which: int, pause_s: float, ends: bool) -> None:
         node = self._node(which)
-        self._for_a_while(lambda away: faults.cut(self.network, node, off=away), pause_s, ends=ends)
+        self._inject_fault(lambda away: faults.cut(self.network, node, off=away), pause_s, ends=ends)
 
     @precondition(lambda self: self.may_disturb())
     @rule(which=WHICH, pause_s=PAUSES)
     def crash_a_site(self, which: int, pause_s: float) -> None:
         site = self._node(which).site
-        self._for_a_while(lambda away: faults.crash(self.network, site, away=away), pause_s, ends=True)
+        self._inject_fault(lambda away: faults.crash(self.network, site, away=away), pause_s, ends=True)
 
     @precondition(lambda self: self.may_disturb())
     @rule(which=WHICH, guests=st.booleans(), pause_s=PAUSES)
@@ -214,22 +214,22 @@ class AnyOrder(RuleBasedStateMachine):
         node.reclaimed, node.drained = guests, not guests
         for deployment in node.site.deployments.values():
             deployment.wake()
-        self._pass(pause_s)
+        self._advance_time(pause_s)
 
     @rule()
-    def mend_everything_and_wait(self) -> None:
+    def make_healthy_and_wait(self) -> None:
         network = self.network
         network.weather = Weather()
-        self._pass(0)
+        self._advance_time(0)
         for node in network.nodes.values():
             node.drained = node.notice = node.reclaimed = False
             faults.cut(network, node, off=False)
             faults.power(network, node, on=True)
-        # A launch may need its whole deadline to fail, and so may an update and its way back.
+        # A launch may need its whole deadline to fail, and so may an update and its rollback.
         for _ in range(30):
             before = len(network.steps)
-            self._pass(QUIET_S, more=True)
-            calm = (_calm(one.rows) for one in network.home.deployments.values())
+            self._advance_time(QUIET_S, more=True)
+            calm = (_is_settled(deployment.rows) for deployment in network.home.deployments.values())
             if len(network.steps) == before and all(calm):
                 break
         self.quiet = True
@@ -247,8 +247,8 @@ class AnyOrder(RuleBasedStateMachine):
         self._each_step(rules.a_version_leaves_unchanged_instances_alone)
 
     @invariant()
-    def rule_4_trouble_stays_with_its_ensemble_node(self) -> None:
-        self._each_step(rules.trouble_stays_with_its_ensemble_node)
+    def rule_4_failures_affect_only_their_ensemble_node(self) -> None:
+        self._each_step(rules.failures_affect_only_their_ensemble_node)
 
     @invariant()
     def rule_5_plans_end_with_a_true_status(self) -> None:
@@ -271,28 +271,28 @@ class AnyOrder(RuleBasedStateMachine):
         for check in standbys.CHECKS:
             self._each_step(check)
         for deployment in self._settled():
-            standbys.standbys_are_as_many_as_can_be(self.network, deployment)
+            standbys.all_needed_standbys_exist(self.network, deployment)
 
     @invariant()
-    def the_status_follows_the_arrows(self) -> None:
-        self._each_step(rules.the_status_follows_the_arrows)
+    def the_status_transitions_are_valid(self) -> None:
+        self._each_step(rules.the_status_transitions_are_valid)
 
     def may_disturb(self) -> bool:
-        """Say whether faults and stops may come now."""
+        """Return whether faults and stops may come now."""
         return True
 
     def teardown(self) -> None:
-        """End each example that has passed in peace, and then with the end of all deployments."""
+        """After a passing example, check the rules without faults, and again after stopping everything."""
         if sys.exception() is not None or not hasattr(self, "deployment"):
             return
         self._check_at_rest()
-        for deployment in (one for one in self._settled() if not one.rows.ended):
+        for deployment in (deployment for deployment in self._settled() if not deployment.rows.ended):
             deployment.stop()
         self._check_at_rest()
-        assert all(one.rows.ended for one in self.network.deployments())
+        assert all(deployment.rows.ended for deployment in self.network.deployments())
 
     def _check_at_rest(self) -> None:
-        self.mend_everything_and_wait()
+        self.make_healthy_and_wait()
         for name in (name for name in dir(self) if name.startswith(("rule_", "the_"))):
             getattr(self, name)()
 
@@ -302,9 +302,9 @@ class AnyOrder(RuleBasedStateMachine):
 
     def _settled(self) -> list[Orchestrated]:
         submitted = self.network.home.deployments.values()
-        return [one for one in submitted if self.quiet and isinstance(one, Orchestrated)]
+        return [deployment for deployment in submitted if self.quiet and isinstance(deployment, Orchestrated)]
 
-    def _pass(self, seconds: float, *, more: bool = False) -> None:
+    def _advance_time(self, seconds: float, *, more: bool = False) -> None:
         """Let time pass. The invariants have seen the earlier steps, unless this is `more` of the same input."""
         network = self.network
         if not more:
@@ -313,29 +313,31 @@ class AnyOrder(RuleBasedStateMachine):
         network.loop.run(network.loop.now + seconds)
         self._seen = len(network.steps)
         for step in network.steps[shown:] if currently_in_test_context() else ():
-            _tell(step)
+            _log_step(step)
 
-    def _for_a_while(self, fault: Callable[[bool], None], pause_s: float, *, ends: bool) -> None:
+    def _inject_fault(self, fault: Callable[[bool], None], pause_s: float, *, ends: bool) -> None:
         fault(True)
-        self._pass(pause_s)
+        self._advance_time(pause_s)
         if ends:
             fault(False)
 
     def _node(self, which: int) -> Node:
         """Return a node; those with instances come first."""
-        used = [self.network.nodes[one.machine.id] for one in self.deployment.rows.live]
+        used = [self.network.nodes[instance.machine.id] for instance in self.deployment.rows.live]
         return [*used, *self.network.nodes.values()][which]
 
-    def _takes_wishes(self) -> bool:
+    def _accepts_commands(self) -> bool:
         facts = self.deployment.rows
         launched = facts.status in LAUNCHED and not facts.launching
         return self.network.home.up and launched and facts.desired is Desired.RUN
 
     def _may_start(self) -> bool:
         deployment = self.deployment
-        others = (one for one in self.network.home.deployments.values() if one not in deployment.predecessors)
-        unconfirmed = any(one.cause == Cause.UNCONFIRMED for one in deployment.rows.instances)
-        return self.network.home.up and not unconfirmed and all(one.rows.ended for one in others)
+        others = (
+            other for other in self.network.home.deployments.values() if other not in deployment.predecessors
+        )
+        unconfirmed = any(instance.cause == Cause.UNCONFIRMED for instance in deployment.rows.instances)
+        return self.network.home.up and not unconfirmed and all(other.rows.ended for other in others)
 
     def _start_deployment(self, *chosen: Instance) -> None:
         if self._may_start():
@@ -352,7 +354,7 @@ class AnyOrder(RuleBasedStateMachine):
         self.images += 1
         network, version = self.network, {}
         for name in (name for name in NODES if name in names):
-            one = version[name] = wanted(
+            desired = version[name] = wanted(
                 name,
                 image=kept[name].hash.partition(":")[2] if name in kept else str(self.images),
                 redeploy=NODES[name] not in self.staying,
@@ -363,10 +365,10 @@ class AnyOrder(RuleBasedStateMachine):
                 keeps_files=self.keeps_files,
             )
             # An allocation keeps its hash when it gets another order.
-            if not one.gap():
-                network.single.discard(one.hash)
+            if not desired.gap():
+                network.single.discard(desired.hash)
             elif name not in kept:
-                network.single.add(one.hash)
+                network.single.add(desired.hash)
         if flaw and (new := sorted(names - kept.keys())):
             network.flaws[version[network.chance.choice(new)].hash] = flaw
         return version
@@ -390,16 +392,16 @@ class AmidMoves(AmidChanges):
     @precondition(lambda self: self.deployment.rows.update is None)
     @rule(to=st.none() | WHICH, pause_s=MOMENTS)
     def move(self, to: int | None, pause_s: float) -> None:
-        if self._takes_wishes():
+        if self._accepts_commands():
             self.deployment.move_to(None if to is None else list(self.network.nodes.values())[to])
-        self._pass(pause_s)
+        self._advance_time(pause_s)
 
     @rule(which=WHICH, pause_s=MOMENTS)
     def give_notice(self, which: int, pause_s: float) -> None:
         node = self._node(which)
         node.drained = node.notice = True
         self.deployment.wake()
-        self._pass(pause_s)
+        self._advance_time(pause_s)
 
     @invariant()
     def the_promises_of_moves_hold(self) -> None:
@@ -437,10 +439,10 @@ class AmidGpuFaults(AnyOrder):
             is_old = deployment.rows.job is not None and deployment.rows.job.whole
             if node.works and instance.name in names and not is_old:
                 deployment.worker.end(instance.key, AllocationStatus.FAILED, Cause.GPU_FAILED)
-        self._pass(pause_s)
+        self._advance_time(pause_s)
 
 
-def _calm(facts: DeploymentFacts) -> bool:
+def _is_settled(facts: DeploymentFacts) -> bool:
     paused = facts.update is not None and facts.update.state in (UpdateState.PAUSED, UpdateState.HALTED)
     # A timeout and the longest pause before the next try may outlast QUIET_S.
     if any(part.state is PartState.REVERTING for part in facts.parts.values()):
@@ -448,12 +450,12 @@ def _calm(facts: DeploymentFacts) -> bool:
     return facts.ended or paused or (facts.status is Status.RUNNING and not count_missing_standbys(facts))
 
 
-def _tell(step: Step) -> None:
+def _log_step(step: Step) -> None:
     """Show a step if the example fails, and count its kinds for the statistics."""
     before, after = step.plan.facts.status, step.plan.expected.status
     role = "provider" if step.plan.facts.job else "orchestrator"
     for action in step.plan.actions:
-        keys = [f"{one.key}@{one.machine.name}" for one in getattr(action, "instances", ())]
+        keys = [f"{instance.key}@{instance.machine.name}" for instance in getattr(action, "instances", ())]
         note(f"  {step.at:7.2f} {step.deployment}: {action} {keys or ''}")
         event(f"{role}: {action.verb}: {re.sub(NAMED, '_', action.reason)[:50]}")
     if after is not before:
@@ -481,7 +483,7 @@ def test_the_engine_keeps_its_rules_in_any_order(
     run_state_machine_as_test(seed(random_seed)(machine), settings=tried)
 
 
-def test_it_is_not_running_once_all_has_failed_that_an_update_could_not_take_back() -> None:
+def test_deployment_stops_running_when_all_instances_fail_after_a_failed_rollback() -> None:
     state = AnyOrder()
     state.submit(0, False, set(), None, set(), {}, ("mail",), Weather(), 45.0)
     state.network.chance.choice = min  # the flaws are those of cache and db
@@ -493,24 +495,24 @@ def test_it_is_not_running_once_all_has_failed_that_an_update_could_not_take_bac
     state.teardown()
 
 
-def test_a_version_that_comes_before_a_redeployed_database_has_started_keeps_its_data() -> None:
+def test_update_before_a_redeployed_database_starts_keeps_its_data() -> None:
     state, mild, rough = AmidMoves(), Weather(0.1, 0.2, 0.3), Weather(0.4, 0.3, 0.5)
     state.submit(44830, True, {"memory"}, None, {0, 1, 4}, {}, ("mail", "migrate"), mild, 80.0)
-    state.mend_everything_and_wait()
+    state.make_healthy_and_wait()
     state.change_the_weather(weather=mild, pause_s=0.1)
     state.give_notice(which=5, pause_s=11.0)
-    state.mend_everything_and_wait()
+    state.make_healthy_and_wait()
     state.apply_a_version({"api-2"}, (), None, policy=None, canary=0, pause_s=45.0)
     state.move(to=None, pause_s=11.0)
     state.give_notice(which=2, pause_s=7.0)
     state.change_the_weather(weather=rough, pause_s=0.1)
     state.change_the_weather(weather=rough, pause_s=80.0)
     state.move(to=5, pause_s=11.0)
-    state.mend_everything_and_wait()
+    state.make_healthy_and_wait()
     state.give_notice(which=3, pause_s=11.0)
     state.give_notice(which=1, pause_s=45.0)
     state.change_the_weather(weather=mild, pause_s=5.0)
-    state.mend_everything_and_wait()
+    state.make_healthy_and_wait()
     state.change_the_weather(weather=mild, pause_s=30.0)
     state.switch_a_machine_off(which=1, ends=True, pause_s=5.0)
     state.give_notice(which=5, pause_s=0.1)
@@ -534,11 +536,11 @@ def test_a_database_that_had_ended_before_a_move_does_not_start_on_its_former_ma
         weather=Weather(lost=0.4, late=0.3, repeated=0.5),
         more=("api-1", "api-2", "api-3"),
     )
-    state.mend_everything_and_wait()
-    state.mend_everything_and_wait()
-    state.mend_everything_and_wait()
-    state.mend_everything_and_wait()
-    state.mend_everything_and_wait()
+    state.make_healthy_and_wait()
+    state.make_healthy_and_wait()
+    state.make_healthy_and_wait()
+    state.make_healthy_and_wait()
+    state.make_healthy_and_wait()
     state.apply_a_version(
         canary=0,
         changed={"db", "migrate", "api-1", "api-2"},
@@ -562,7 +564,7 @@ def test_a_database_that_had_ended_before_a_move_does_not_start_on_its_former_ma
     state.teardown()
 
 
-def test_a_failed_way_back_keeps_working_copies_of_a_deployment_that_was_started_again() -> None:
+def test_failed_rollback_keeps_working_replicas_of_a_restarted_deployment() -> None:
     state = AnyOrder()
     state.submit(
         luck=26,
@@ -575,7 +577,7 @@ def test_a_failed_way_back_keeps_working_copies_of_a_deployment_that_was_started
         weather=Weather(lost=0.0, late=0.0, repeated=0.0),
         staying={"memory"},
     )
-    state.mend_everything_and_wait()
+    state.make_healthy_and_wait()
     state.apply_a_version(
         canary=0,
         changed={"api-2", "migrate", "mail", "web", "cache"},
@@ -598,7 +600,7 @@ def test_a_failed_way_back_keeps_working_copies_of_a_deployment_that_was_started
         canary=1, changed=set(NODES), flaw=Flaw.CRASHES, pause_s=30.0, policy=None, toggled=("cache",)
     )
     state.crash_a_site(pause_s=30.0, which=0)
-    state.mend_everything_and_wait()
+    state.make_healthy_and_wait()
     state.let_programs_end(fails=False, names={"cache", "api-3", "db", "api-1"}, pause_s=0.1)
     state.let_programs_end(fails=True, names={"db", "cache"}, pause_s=80.0)
     state.apply_a_version(
@@ -664,14 +666,14 @@ def test_a_failed_way_back_keeps_working_copies_of_a_deployment_that_was_started
     state.teardown()
 
 
-def test_the_next_copy_waits_for_the_end_of_a_successor_that_was_given_up() -> None:
+def test_next_replica_waits_until_an_abandoned_successor_has_stopped() -> None:
     state, mild = AmidMoves(), Weather(0.1, 0.2, 0.3)
-    state.submit(0, False, {"memory", "post", "pool"}, None, set(), {"post": 1}, COPIES, mild, 5.0)
+    state.submit(0, False, {"memory", "post", "pool"}, None, set(), {"post": 1}, REPLICAS, mild, 5.0)
     for _ in range(9):
-        state.mend_everything_and_wait()
+        state.make_healthy_and_wait()
     state.change_the_weather(pause_s=5.0, weather=Weather())
     for _ in range(3):
-        state.mend_everything_and_wait()
+        state.make_healthy_and_wait()
     state.apply_a_version({"db", "migrate", "web"}, (), Flaw.TOO_LARGE, policy=None, canary=0, pause_s=5.0)
     state.apply_a_version(set(NODES), (), None, policy=None, canary=0, pause_s=5.0)
     state.change_the_weather(pause_s=5.0, weather=mild)

@@ -1,4 +1,4 @@
-"""Deployments that advance together end up as if each had advanced alone, and cost less."""
+"""Advancing deployments in a batch gives the same results as advancing them singly, with fewer queries."""
 
 from __future__ import annotations
 
@@ -37,16 +37,18 @@ def node(monkeypatch):
     return world.make_node()
 
 
-def submitted(node, cores, kind="task", **asked) -> list[str]:
+def submit_deployments(node, cores, kind="task", **options) -> list[str]:
     owner, keys = world.make_owner(), []
-    for each in cores:
-        size = {"cpu": {"cores": each}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-        one = world.allocation(kind, resources=size)
-        keys.append(world.submit(node, owner, world.ensemble({"one": one, "two": one}), **asked).pk)
+    for core_count in cores:
+        size = {"cpu": {"cores": core_count}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
+        allocation = world.allocation(kind, resources=size)
+        keys.append(
+            world.submit(node, owner, world.ensemble({"one": allocation, "two": allocation}), **options).pk
+        )
     return keys
 
 
-def story(key: str) -> object:
+def snapshot_history(key: str) -> object:
     row = Deployment.objects.get(pk=key)
     bids = row.bid_requests.order_by("round").values_list(
         "bids__verdict", "bids__bid__Terms__Free", "bids__reasons"
@@ -65,32 +67,32 @@ def story(key: str) -> object:
 
 
 @pytest.mark.parametrize("queue", [False, True])
-def test_timelines_and_bids_are_those_of_one_after_the_other(node, queue):
-    # The third finds no room, and the last never will.
-    keys = submitted(node, [0.25, 0.5, 0.5, 0.1, 5], queue=queue)
+def test_batch_gives_the_same_timelines_and_bids_as_single_advances(node, queue):
+    # The third does not fit now, and the last never will.
+    keys = submit_deployments(node, [0.25, 0.5, 0.5, 0.1, 5], queue=queue)
     with transaction.atomic():
         for key in keys:
             deployment_advance(key)
-        alone = [story(key) for key in keys]
+        alone = [snapshot_history(key) for key in keys]
         transaction.set_rollback(True)
     statuses = advance_deployments(keys[::-1])
-    assert [story(key) for key in keys] == alone
+    assert [snapshot_history(key) for key in keys] == alone
     assert [statuses[key] == states.PROVISIONING for key in keys] == [True, True, False, True, False]
 
 
-def started(rows) -> list[ReportReceipt]:
+def report_started(rows) -> list[ReportReceipt]:
     return store_instance_reports(
         [StartedReport(**build_attempt_fields(row), at=timezone.now()) for row in rows]
     )
 
 
-def test_the_ends_of_many_cost_the_queries_of_two(node):
+def test_query_count_of_completion_does_not_grow_with_batch_size(node):
     counts = []
     for size in (2, 8):
-        keys = submitted(node, [0.01] * size)
+        keys = submit_deployments(node, [0.01] * size)
         advance_deployments(keys)
         rows = list(Allocation.objects.filter(deployment__in=keys))
-        started(rows)
+        report_started(rows)
         with CaptureQueriesContext(connection) as queries:
             advance_deployments(keys)
             store_instance_reports(
@@ -107,11 +109,11 @@ def test_the_ends_of_many_cost_the_queries_of_two(node):
 
 
 def test_a_deployment_that_cannot_advance_does_not_fail_its_batch(node):
-    broken, good = submitted(node, [0.1, 0.1], "service")
+    broken, good = submit_deployments(node, [0.1, 0.1], "service")
     advance_deployments([broken, good])
-    started(Allocation.objects.filter(deployment=broken))
+    report_started(Allocation.objects.filter(deployment=broken))
     deployment_advance(broken)
-    started(Allocation.objects.filter(deployment=good))
+    report_started(Allocation.objects.filter(deployment=good))
     Version.objects.filter(deployment=broken).update(ensemble={"V1": {"allocations": 1}})
     for cached in (load_version_ensemble, load_version_allocations):
         cached.cache_clear()
@@ -120,12 +122,12 @@ def test_a_deployment_that_cannot_advance_does_not_fail_its_batch(node):
 
 
 def test_each_report_has_a_receipt_of_its_own(node):
-    advance_deployments(submitted(node, [0.1, 0.1]))
+    advance_deployments(submit_deployments(node, [0.1, 0.1]))
     twice, expired, *_ = rows = list(Allocation.objects.all())
-    started([twice])
+    report_started([twice])
     Reservation.objects.filter(allocation_id=expired.pk).update(expires_at=timezone.now())
-    receipts = started(rows)
-    assert [(one.stored, "has expired" in one.refusal) for one in receipts] == [
+    receipts = report_started(rows)
+    assert [(receipt.stored, "has expired" in receipt.refusal) for receipt in receipts] == [
         (False, False),
         (False, True),
         (True, False),
@@ -133,10 +135,10 @@ def test_each_report_has_a_receipt_of_its_own(node):
     ]
 
 
-def test_the_sweep_finds_the_end_of_one_service_of_which_nobody_has_told_the_engine(node):
-    (key,) = submitted(node, [0.1], "service")
+def test_sweep_finds_a_failed_service_after_a_lost_wakeup(node):
+    (key,) = submit_deployments(node, [0.1], "service")
     deployment_advance(key)
-    started(Allocation.objects.all())
+    report_started(Allocation.objects.all())
     deployment_advance(key)
     assert list_advanceable_deployments(node, timezone.now()) == []
     world.ended(Allocation.objects.first(), "exit_code", 1)

@@ -1,4 +1,4 @@
-"""One allocation restarted or stopped by its owner, and by nobody else."""
+"""Only its owner can restart or stop a single allocation."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ __all__ = ["site"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
-def ask(site: Site, who: Identity, verb: str, pk: str) -> dict[str, Any]:
-    path = f"/dms/node/allocation/{verb}"
+def send_command(site: Site, identity: Identity, command: str, pk: str) -> dict[str, Any]:
+    path = f"/dms/node/allocation/{command}"
     payload = {"ID": pk, "AllocationName": "one"}
-    return invoke(identity=who, path=path, payload=payload, source="rest", node=site.node).wire()
+    return invoke(identity=identity, path=path, payload=payload, source="rest", node=site.node).wire()
 
 
-def running(site: Site) -> Allocation:
+def start_service(site: Site) -> Allocation:
     pk = deploy(site, site.alice, type="service")
     deployment_advance(pk)
     row = Allocation.objects.get(deployment=pk)
@@ -35,9 +35,9 @@ def running(site: Site) -> Allocation:
     return row
 
 
-def test_a_restart_is_a_new_attempt_and_no_failure(site: Site) -> None:
-    row = running(site)
-    assert ask(site, site.alice, "restart", row.deployment_id)["OK"]
+def test_manual_restart_is_a_new_attempt_and_not_a_failure(site: Site) -> None:
+    row = start_service(site)
+    assert send_command(site, site.alice, "restart", row.deployment_id)["OK"]
     row.refresh_from_db()
     assert row.stopping
     world.ended(row, "stopped", None)
@@ -49,24 +49,24 @@ def test_a_restart_is_a_new_attempt_and_no_failure(site: Site) -> None:
     assert second.scope is None
 
 
-def test_a_stop_frees_the_resources_and_gives_up_a_restart_that_waits(site: Site) -> None:
-    row = running(site)
-    ask(site, site.alice, "restart", row.deployment_id)
-    ask(site, site.alice, "stop", row.deployment_id)
+def test_stop_frees_resources_and_cancels_a_pending_restart(site: Site) -> None:
+    row = start_service(site)
+    send_command(site, site.alice, "restart", row.deployment_id)
+    send_command(site, site.alice, "stop", row.deployment_id)
     world.ended(row, "stopped", None)
     row.refresh_from_db()
     assert row.status == "terminated"
     assert not Reservation.objects.exists()
     assert deployment_advance(row.deployment_id) == states.COMPLETED
-    assert ask(site, site.alice, "restart", row.deployment_id)["OK"]
+    assert send_command(site, site.alice, "restart", row.deployment_id)["OK"]
     row.refresh_from_db()
     assert (row.status, row.attempt) == ("pending", 2)
 
 
-def test_a_stranger_finds_nothing(site: Site) -> None:
-    row = running(site)
+def test_other_user_cannot_stop_an_allocation(site: Site) -> None:
+    row = start_service(site)
     with pytest.raises(Refusal) as refused:
-        ask(site, site.bob, "stop", row.deployment_id)
+        send_command(site, site.bob, "stop", row.deployment_id)
     assert refused.value.code == "not_found"
     row.refresh_from_db()
     assert not row.stopping

@@ -1,4 +1,4 @@
-"""A service whose restart policy leaves alone what ended with 0 is done then, and the others go on."""
+"""A service that exits with 0 completes if its restart policy allows that, and the others keep running."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def service(policy: str, **more: Any) -> dict[str, Any]:
     return world.allocation("service", executor="docker", execution=execution, **more)
 
 
-def begun(allocations: dict[str, Any], **root: Any) -> Deployment:
+def launch(allocations: dict[str, Any], **root: Any) -> Deployment:
     deployment = world.submit(world.make_node(), world.make_owner(), world.ensemble(allocations, **root))
     deployment_advance(deployment.pk)
     return deployment
@@ -45,8 +45,8 @@ def begun(allocations: dict[str, Any], **root: Any) -> Deployment:
 
 @pytest.mark.parametrize("policy", ["no", "on-failure"])
 @pytest.mark.django_db
-def test_what_ended_with_0_is_done_and_the_others_go_on(policy: str) -> None:
-    deployment = begun({"web": service("always"), "seed": service(policy, depends_on=["web"])})
+def test_service_that_exits_with_0_completes_while_others_keep_running(policy: str) -> None:
+    deployment = launch({"web": service("always"), "seed": service(policy, depends_on=["web"])})
     web, seed = deployment.allocations.get(name="web"), deployment.allocations.get(name="seed")
     world.started(web)
     deployment_advance(deployment.pk)
@@ -60,8 +60,8 @@ def test_what_ended_with_0_is_done_and_the_others_go_on(policy: str) -> None:
 
 
 @pytest.mark.django_db
-def test_a_failure_is_tried_again_until_it_succeeds_and_then_all_is_completed() -> None:
-    deployment = begun({"seed": service("on-failure")})
+def test_on_failure_service_restarts_until_it_completes() -> None:
+    deployment = launch({"seed": service("on-failure")})
     seed = deployment.allocations.get()
     world.started(seed)
     world.ended(seed, "exit_code", 1)
@@ -73,9 +73,9 @@ def test_a_failure_is_tried_again_until_it_succeeds_and_then_all_is_completed() 
 
 
 @pytest.mark.django_db
-def test_a_group_that_is_restarted_leaves_alone_what_is_done() -> None:
+def test_supervisor_restart_skips_completed_services() -> None:
     group = {"strategy": "AllForOne", "allocations": ["web", "seed"]}
-    deployment = begun({"web": service("always"), "seed": service("on-failure")}, supervisor=group)
+    deployment = launch({"web": service("always"), "seed": service("on-failure")}, supervisor=group)
     for row in deployment.allocations.all():
         world.started(row)
     world.ended(deployment.allocations.get(name="seed"), "completed")
@@ -88,8 +88,8 @@ def test_a_group_that_is_restarted_leaves_alone_what_is_done() -> None:
 
 @pytest.mark.parametrize("policy", ["always", "unless-stopped"])
 @pytest.mark.django_db
-def test_what_always_runs_is_started_again_after_a_success(policy: str) -> None:
-    deployment = begun({"web": service(policy)})
+def test_always_policy_restarts_a_service_after_exit_code_0(policy: str) -> None:
+    deployment = launch({"web": service(policy)})
     web = deployment.allocations.get()
     world.started(web)
     world.ended(web, "completed")
@@ -97,7 +97,7 @@ def test_what_always_runs_is_started_again_after_a_success(policy: str) -> None:
     assert (web.status, web.attempt) == (Status.PENDING, 2)
 
 
-def test_a_compose_file_says_who_may_complete() -> None:
+def test_compose_restart_policy_decides_whether_a_service_may_complete() -> None:
     ensemble = translate_compose(SEED_ONCE).ensemble
     assert ensemble is not None
     assert {name: spec.may_complete for name, spec in ensemble.allocations.items()} == {
@@ -112,15 +112,18 @@ def test_a_compose_file_says_who_may_complete() -> None:
     ("version", "kind"),
     [("", "task"), ("0.1.0", "task"), ("0.2.0", "service"), ("0.10.0", "service"), ("1.0.0", "service")],
 )
-def test_a_site_of_release_0_1_is_given_a_task_which_it_leaves_alone(version: str, kind: str) -> None:
+def test_on_failure_service_is_sent_to_release_0_1_as_a_task(version: str, kind: str) -> None:
     tree = world.ensemble({"web": service("no"), "seed": service("on-failure")})
-    given = downgrade_for_release(parse_ensemble(json.dumps(tree)).require_ensemble(), version)
-    assert {name: spec.type for name, spec in given.allocations.items()} == {"web": "service", "seed": kind}
-    assert given.allocations["seed"].document()["failure_recovery"] == "one_for_one"
+    downgraded = downgrade_for_release(parse_ensemble(json.dumps(tree)).require_ensemble(), version)
+    assert {name: spec.type for name, spec in downgraded.allocations.items()} == {
+        "web": "service",
+        "seed": kind,
+    }
+    assert downgraded.allocations["seed"].document()["failure_recovery"] == "one_for_one"
 
 
 @pytest.mark.parametrize(("version", "keeps"), [("0.1.0", False), ("0.2.0", False), ("0.3.0", True)])
-def test_only_sites_that_can_keep_containers_are_asked_to(version: str, keeps: bool) -> None:
+def test_keep_container_is_sent_only_to_releases_that_support_it(version: str, keeps: bool) -> None:
     ensemble = translate_compose("services: {web: {image: a, volumes: [/cache]}}").ensemble
     assert ensemble is not None
     params = downgrade_for_release(ensemble, version).allocations["web"].workload.document()

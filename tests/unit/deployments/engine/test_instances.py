@@ -66,7 +66,7 @@ def test_a_moved_allocation_keeps_its_old_row_with_attempts_and_samples(three: T
     assert list(Reservation.objects.values_list("allocation_id", "node")) == [(second.pk, second.node_id)]
 
 
-def test_a_replaced_failure_is_no_trouble_and_does_not_fail_the_deployment(three: Three) -> None:
+def test_replaced_failed_instance_does_not_fail_the_deployment(three: Three) -> None:
     deployment, _ = running(three[0])
     second = move(deployment)
     assert Deployment.objects.get().reason == ""
@@ -97,7 +97,7 @@ def test_restart_and_start_are_attempts_of_the_current_instance(three: Three) ->
     assert Reservation.objects.get().allocation_id == second.pk
 
 
-def test_each_instance_that_began_has_its_usage_and_its_tombstone(three: Three) -> None:
+def test_each_started_instance_has_usage_and_a_tombstone(three: Three) -> None:
     deployment, first = running(three[0])
     AllocationSample.objects.create(allocation=first, attempt=1)
     second = move(deployment)
@@ -119,7 +119,7 @@ def test_each_instance_that_began_has_its_usage_and_its_tombstone(three: Three) 
     }
 
 
-def test_a_volume_names_an_allocation_that_waits_for_a_new_place_once(three: Three) -> None:
+def test_volume_lists_an_unplaced_allocation_once(three: Three) -> None:
     volume = {"type": "local", "src": "rows", "mount_destination": "/rows"}
     nodes = {"here": {"allocations": ["one"], "failure_recovery": "redeploy"}}
     tree = world.ensemble({"one": world.allocation("service", volume=[volume])}, nodes=nodes)
@@ -154,7 +154,7 @@ def test_a_node_that_is_lost_during_a_drain_is_like_any_lost_node(
     assert (deployment.allocations.get().node != row.node, is_drained(row.node)) == (moves, moves)
 
 
-def test_what_a_drain_stops_does_not_move_when_its_node_is_lost(three: Three) -> None:
+def test_deployment_stopped_by_a_drain_does_not_move_when_its_node_is_lost(three: Three) -> None:
     deployment, row = running(three[0])
     mark_node_draining(row.node, reason="a new disk", actor="", now=timezone.now())
     request_deployment_stop(deployment, "the node is being drained")
@@ -165,7 +165,7 @@ def test_what_a_drain_stops_does_not_move_when_its_node_is_lost(three: Three) ->
     assert is_drained(row.node)
 
 
-def test_a_stop_while_it_waits_for_a_place_ends_it_and_a_start_places_it(three: Three) -> None:
+def test_unplaced_deployment_can_be_stopped_and_started_again(three: Three) -> None:
     deployment, row = running(three[0])
     Node.objects.update(draining_at=timezone.now())
     lose(row.node)

@@ -1,4 +1,4 @@
-"""A site lost before all of a deployment runs: everything is taken back, placed anew, and runs nowhere twice."""
+"""If a site is lost during a launch, the whole launch is undone and placed again, and nothing runs twice."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, database
 MOMENT = timedelta(seconds=1)
 
 
-def silent(deployment: Deployment, since: timedelta) -> Part:
+def simulate_silence(deployment: Deployment, since: timedelta) -> Part:
     """Let the sites not be heard of for so long, and return the part."""
     heard_at = timezone.now() - since
     Part.objects.update(heard_at=heard_at, next_at=heard_at)
@@ -47,7 +47,7 @@ def silent(deployment: Deployment, since: timedelta) -> Part:
 
 
 @pytest.mark.parametrize(("last", "state"), [("commit", "allocating"), ("allocate", "allocated")])
-def test_who_dies_between_commit_and_running_is_replaced_once_nothing_of_it_can_run(
+def test_site_lost_after_its_commit_is_replaced_once_its_lease_has_expired(
     here: House, there: Provider, last: str, state: str
 ) -> None:
     there.last, there.states = last, {"one": "pending"}
@@ -57,15 +57,15 @@ def test_who_dies_between_commit_and_running_is_replaced_once_nothing_of_it_can_
     assert Part.objects.get().state == state
     take_work(here)
     there.told = []
-    assert silent(deployment, LOST_TIMEOUT + MOMENT).state == state
-    assert silent(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT).state == Part.State.REVERTING
+    assert simulate_silence(deployment, LOST_TIMEOUT + MOMENT).state == state
+    assert simulate_silence(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT).state == Part.State.REVERTING
     assert again(deployment).status == states.PROVISIONING
     row = deployment.allocations.get()
     assert (row.node, bool(row.execution_id)) == (here.node, True)
     assert "was lost" in BidRequest.objects.latest("pk").unanswered[there.other.did]
 
 
-def test_what_runs_here_already_is_stopped_first_and_started_anew(here: House, there: Provider) -> None:
+def test_local_instances_stop_before_the_launch_is_placed_again(here: House, there: Provider) -> None:
     take_work(here)
     there.states = {"one": "pending"}
     allocations = {name: world.allocation("service") for name in ("one", "two")}
@@ -81,7 +81,7 @@ def test_what_runs_here_already_is_stopped_first_and_started_anew(here: House, t
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     Allocation.objects.filter(pk=own.pk).update(desired_attempt=2, desired_why="asked for by root")
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    assert silent(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT).state == Part.State.REVERTING
+    assert simulate_silence(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT).state == Part.State.REVERTING
     there.other.failures, there.status = [], "Failed"
     asks(deployment)
     own.refresh_from_db()
@@ -100,55 +100,57 @@ def test_what_runs_here_already_is_stopped_first_and_started_anew(here: House, t
     assert deployment_advance(deployment.pk) == states.RUNNING
 
 
-def lifted(there: Provider, release: str) -> bool:
-    """Say whether the last message has left the site without a lease for anything."""
+def is_lease_lifted(there: Provider, release: str) -> bool:
+    """Return whether the last message has left the site without a lease for anything."""
     last = there.other.seen[-1].payload()
     return (
-        last["LeaseSeconds"] == 0 if release == WHOLE else not any(one["Leased"] for one in last["Instances"])
+        last["LeaseSeconds"] == 0
+        if release == WHOLE
+        else not any(instance["Leased"] for instance in last["Instances"])
     )
 
 
-def lease_asked(part: Part, since: timedelta = timedelta()) -> Any:
-    """Return what lease a question gives that is asked now."""
+def get_poll_lease_s(part: Part, since: timedelta = timedelta()) -> Any:
+    """Return the lease that a status poll would grant now."""
     now = timezone.now()
     Part.objects.filter(pk=part.pk).update(heard_at=now - since, next_at=now - since)
-    found = find_due_part_message(
+    message = find_due_part_message(
         Part.objects.select_related("deployment__orchestrator").get(pk=part.pk), now
     )
-    assert found is not None
-    return found.payload.get("LeaseSeconds")
+    assert message is not None
+    return message.payload.get("LeaseSeconds")
 
 
-def test_until_all_of_it_runs_everything_has_a_lease(here: House, there: Provider, release: str) -> None:
+def test_remote_instances_are_leased_until_the_launch_is_complete(
+    here: House, there: Provider, release: str
+) -> None:
     there.states = {"one": "pending"}
     deployment = submitted(here)
     bids_in(deployment)
     steps(deployment)
     part = Part.objects.get()
     assert again(deployment).status == states.PROVISIONING
-    assert lease_asked(part) == NUMBERS.job_lease_s
-    assert lease_asked(part, LOST_TIMEOUT + MOMENT) is None
+    assert get_poll_lease_s(part) == NUMBERS.job_lease_s
+    assert get_poll_lease_s(part, LOST_TIMEOUT + MOMENT) is None
     there.states = {"one": "running"}
     asks(deployment)
-    assert lifted(there, release)
+    assert is_lease_lifted(there, release)
     assert (
-        lease_asked(part)
-        == lease_asked(part, LOST_TIMEOUT + MOMENT)
+        get_poll_lease_s(part)
+        == get_poll_lease_s(part, LOST_TIMEOUT + MOMENT)
         == (0 if release == WHOLE else NUMBERS.job_lease_s)
     )
 
 
-def test_what_would_be_placed_anew_while_the_rest_runs_gets_no_lease_by_questions(
-    here: House, there: Provider
-) -> None:
+def test_status_polls_do_not_renew_the_lease_of_a_redeployable_instance(here: House, there: Provider) -> None:
     running(here, there, spec={"failure_recovery": "redeploy"})
-    assert lease_asked(Part.objects.get()) is None
+    assert get_poll_lease_s(Part.objects.get()) is None
 
 
-def test_it_is_running_only_while_whoever_runs_a_part_is_heard_of(
+def test_launch_needs_a_recent_provider_report_to_become_running(
     here: House, there: Provider, release: str
 ) -> None:
-    """Who is cut off ends its part when the lease is over, and nobody would place that anew."""
+    """A disconnected provider stops its part when the lease expires, and only a launch would place it again."""
     there.states = {"one": "pending"}
     deployment = submitted(here)
     bids_in(deployment)
@@ -161,10 +163,10 @@ def test_it_is_running_only_while_whoever_runs_a_part_is_heard_of(
     asks(deployment)
     assert again(deployment).status == states.RUNNING
     # The second one lifts the lease.
-    assert (len(there.told), there.told[0], lifted(there, release)) == (2, "state", True)
+    assert (len(there.told), there.told[0], is_lease_lifted(there, release)) == (2, "state", True)
 
 
-def test_who_has_completed_its_part_is_not_waited_for(here: House, there: Provider) -> None:
+def test_silent_site_with_a_completed_part_does_not_delay_completion(here: House, there: Provider) -> None:
     there.states = {"one": "pending"}
     deployment = submitted(here, allocations={"one": world.allocation()})
     bids_in(deployment)
@@ -175,7 +177,7 @@ def test_who_has_completed_its_part_is_not_waited_for(here: House, there: Provid
 
 
 @pytest.mark.parametrize("completed", [False, True])
-def test_who_is_lost_after_it_has_completed_its_part_takes_nothing_else_with_it(
+def test_lost_site_restarts_the_launch_only_if_its_part_is_unfinished(
     here: House, there: Provider, completed: bool
 ) -> None:
     there.states = {"one": "completed" if completed else "running"}
@@ -189,11 +191,13 @@ def test_who_is_lost_after_it_has_completed_its_part_takes_nothing_else_with_it(
     bids_in(deployment)
     steps(deployment)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    silent(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT)
+    simulate_silence(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT)
     assert Allocation.objects.get(name="two", round=1).stopping is not completed
 
 
-def test_rounds_in_which_no_site_was_lost_do_not_count_as_such(here: House, there: Provider) -> None:
+def test_rounds_without_a_lost_site_do_not_count_towards_the_retry_limit(
+    here: House, there: Provider
+) -> None:
     deployment = submitted(here)
     bids_in(deployment)
     # As if it had waited in the queue before.
@@ -206,7 +210,7 @@ def test_rounds_in_which_no_site_was_lost_do_not_count_as_such(here: House, ther
     assert again(deployment).status == states.PREPARING
 
 
-def with_another_site(here: House) -> tuple[Deployment, Part]:
+def submit_to_two_sites(here: House) -> tuple[Deployment, Part]:
     """Return a deployment whose bids are decided, and the part of a second site, whose answers the test writes."""
     allocations = {name: world.allocation("service") for name in ("one", "two")}
     nodes = {"n": {"allocations": ["one"]}, "m": {"allocations": ["two"]}}
@@ -215,8 +219,10 @@ def with_another_site(here: House) -> tuple[Deployment, Part]:
     return deployment, handed_over(deployment, "two")
 
 
-def test_who_has_committed_long_before_the_others_is_told_to_start(here: House, there: Provider) -> None:
-    deployment, slow = with_another_site(here)
+def test_site_that_committed_long_before_the_others_gets_the_start_request(
+    here: House, there: Provider
+) -> None:
+    deployment, slow = submit_to_two_sites(here)
     steps(deployment)
     assert there.told[-1] == "commit"
     Part.objects.update(heard_at=timezone.now() - LOST_TIMEOUT - MOMENT)
@@ -226,7 +232,7 @@ def test_who_has_committed_long_before_the_others_is_told_to_start(here: House, 
     assert "allocate" in there.told
 
 
-def test_a_commit_is_sent_also_if_this_site_was_away_for_long(here: House, there: Provider) -> None:
+def test_commit_is_sent_after_long_orchestrator_downtime(here: House, there: Provider) -> None:
     deployment = submitted(here)
     bids_in(deployment)
     silent_for(LOST_TIMEOUT + MOMENT)
@@ -234,9 +240,9 @@ def test_a_commit_is_sent_also_if_this_site_was_away_for_long(here: House, there
     assert again(deployment).status == states.RUNNING
 
 
-def test_nothing_is_placed_anew_while_a_site_may_still_run_it(here: House, there: Provider) -> None:
+def test_next_round_waits_while_a_site_may_still_run_an_instance(here: House, there: Provider) -> None:
     """Another site does not start what it has committed, and this one has started its part already."""
-    deployment, refuses = with_another_site(here)
+    deployment, refuses = submit_to_two_sites(here)
     other = Part.objects.filter(pk=refuses.pk)
     other.update(state=Part.State.COMMITTED, observed_generation=1)
     steps(deployment)
@@ -256,8 +262,8 @@ def test_nothing_is_placed_anew_while_a_site_may_still_run_it(here: House, there
     assert BidRequest.objects.count() == 2
 
 
-def test_who_has_only_committed_keeps_the_next_round_from_nothing(here: House, there: Provider) -> None:
-    deployment, refuses = with_another_site(here)
+def test_site_that_has_only_committed_does_not_delay_the_next_round(here: House, there: Provider) -> None:
+    deployment, refuses = submit_to_two_sites(here)
     there.last = "commit"
     steps(deployment)
     assert there.told[-1] == "commit"

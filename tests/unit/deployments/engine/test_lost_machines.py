@@ -1,4 +1,4 @@
-"""A lost machine of the site: what asks for it is placed anew, but not before the machine must have ended it."""
+"""Redeployable instances of a lost local machine are placed again, but only after its lease has expired."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def long_gone(node: Node) -> None:
     Node.objects.filter(pk=node.pk).update(lost_at=timezone.now() - GONE)
 
 
-def test_what_asks_for_it_is_placed_anew_once_the_machine_must_have_ended_it(
+def test_instance_is_redeployed_after_the_lease_of_its_machine_expires(
     three: tuple[Node, Node, Node],
 ) -> None:
     deployment, row = running(three[0])
@@ -83,13 +83,13 @@ def test_what_asks_for_it_is_placed_anew_once_the_machine_must_have_ended_it(
     world.started(again)
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert list_lost_node_deployments(timezone.now()) == []
-    told = list(deployment.events.values_list("text", flat=True))
-    assert "placing here again" in told
-    assert told.count("here.one started") == 2
+    timeline = list(deployment.events.values_list("text", flat=True))
+    assert "placing here again" in timeline
+    assert timeline.count("here.one started") == 2
 
 
 @pytest.mark.parametrize("node", [{"failure_recovery": "stay_down"}, {"peer": "it"}])
-def test_what_does_not_ask_or_is_pinned_there_waits_for_it(
+def test_stay_down_or_pinned_instance_waits_for_its_lost_machine(
     three: tuple[Node, Node, Node], node: dict[str, str]
 ) -> None:
     spec = {"peer": three[1].peer_id} if "peer" in node else node
@@ -101,7 +101,9 @@ def test_what_does_not_ask_or_is_pinned_there_waits_for_it(
     assert deployment.allocations.get().attempt == 1
 
 
-def test_a_machine_that_comes_back_in_that_moment_keeps_what_it_has(three: tuple[Node, Node, Node]) -> None:
+def test_machine_that_returns_before_the_next_step_keeps_its_instances(
+    three: tuple[Node, Node, Node],
+) -> None:
     deployment, row = running(three[0])
     vanish(row.node)
     long_gone(row.node)
@@ -111,7 +113,7 @@ def test_a_machine_that_comes_back_in_that_moment_keeps_what_it_has(three: tuple
     assert list(deployment.instances.values_list("pk", "status")) == [(row.pk, "running")]
 
 
-def test_it_waits_for_a_place_and_says_so(three: tuple[Node, Node, Node]) -> None:
+def test_deployment_reports_that_a_lost_instance_cannot_be_placed(three: tuple[Node, Node, Node]) -> None:
     deployment, row = running(three[0])
     for node in three[1:]:
         if node.pk != row.node_id:
@@ -124,10 +126,10 @@ def test_it_waits_for_a_place_and_says_so(three: tuple[Node, Node, Node]) -> Non
     assert list(deployment.instances.values_list("status", "reason")) == [("failed", "node_lost")]
 
 
-def test_an_attempt_that_its_machine_killed_when_it_was_cut_off_is_followed_by_another(
+def test_attempt_killed_by_fencing_is_restarted(
     three: tuple[Node, Node, Node],
 ) -> None:
-    """It is back before it counted as gone; nobody else's fault, whatever the ensemble says of failures."""
+    """The machine returns in time. Fencing is not a workload failure, so the restart policy does not apply."""
     deployment, row = running(three[0])
     vanish(row.node)
     handle_node_heartbeat(row.node, timezone.now())
@@ -163,7 +165,7 @@ def test_a_shutdown_does_not_wait_for_a_machine_that_was_stopped(three: tuple[No
     assert (row.status, "is offline" in row.detail) == ("terminated", True)
 
 
-def test_the_host_that_begins_stops_what_it_has_itself(three: tuple[Node, Node, Node]) -> None:
+def test_shutdown_waits_for_instances_on_the_offline_host(three: tuple[Node, Node, Node]) -> None:
     deployment, row = running(three[0])
     Allocation.objects.update(node=three[0])
     mark_node_offline(three[0], timezone.now())
@@ -173,13 +175,13 @@ def test_the_host_that_begins_stops_what_it_has_itself(three: tuple[Node, Node, 
     assert (row.status, row.stopping) == ("running", True)
 
 
-def test_what_stays_on_a_machine_in_any_case_is_known_to_it(three: tuple[Node, Node, Node]) -> None:
+def test_only_instances_without_redeploy_are_unfenced(three: tuple[Node, Node, Node]) -> None:
     _, stays = running(three[0]), running(three[0], failure_recovery="restart")
-    found = [list_unfenced_instances(node) for node in three]
-    assert set().union(*found) == {stays[1].pk}
+    unfenced = [list_unfenced_instances(node) for node in three]
+    assert set().union(*unfenced) == {stays[1].pk}
 
 
-def job(row: Allocation, site: Identity, lease_s: float, *, whole: bool) -> None:
+def convert_to_job(row: Allocation, site: Identity, lease_s: float, *, whole: bool) -> None:
     Deployment.objects.filter(pk=row.deployment_id).update(site=site.did)
     Job.objects.create(
         deployment_id=row.deployment_id, site=site.did, epoch=1, lease_s=lease_s, generation=0 if whole else 1
@@ -187,12 +189,12 @@ def job(row: Allocation, site: Identity, lease_s: float, *, whole: bool) -> None
 
 
 @pytest.mark.parametrize("whole", [False, True])
-def test_a_job_that_loses_its_machine_ends_so_that_its_orchestrator_places_it_anew(
+def test_leased_job_fails_when_its_machine_is_lost(
     three: tuple[Node, Node, Node],
     whole: bool,
 ) -> None:
     deployment, row = running(three[0])
-    job(row, world.make_owner("another site"), 30.0, whole=whole)
+    convert_to_job(row, world.make_owner("another site"), 30.0, whole=whole)
     vanish(row.node)
     assert list_lost_node_deployments(timezone.now()) == []
     long_gone(row.node)
@@ -205,11 +207,9 @@ def test_a_job_that_loses_its_machine_ends_so_that_its_orchestrator_places_it_an
 
 
 @pytest.mark.parametrize("whole", [False, True])
-def test_a_job_that_nobody_would_place_anew_waits_for_its_machine(
-    three: tuple[Node, Node, Node], whole: bool
-) -> None:
+def test_unleased_job_waits_for_its_lost_machine(three: tuple[Node, Node, Node], whole: bool) -> None:
     deployment, row = running(three[0], failure_recovery="stay_down")
-    job(row, world.make_owner("another site"), 0.0, whole=whole)
+    convert_to_job(row, world.make_owner("another site"), 0.0, whole=whole)
     vanish(row.node)
     long_gone(row.node)
     assert deployment_advance(deployment.pk) == states.RUNNING

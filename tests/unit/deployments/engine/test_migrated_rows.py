@@ -1,4 +1,4 @@
-"""Rows as release 0.2.0 leaves them, in every state: after the migration, the engine goes on where that release was."""
+"""After the migration, the engine continues from every state in which release 0.2.0 can leave its rows."""
 
 from __future__ import annotations
 
@@ -86,19 +86,19 @@ class Earlier:
         self._create("Job", deployment_id=self.key, site=FAR, epoch=3, committed_until=until)
 
 
-def rows(key: str, *columns: str) -> dict[str, Any]:
+def read_columns(key: str, *columns: str) -> dict[str, Any]:
     """Return columns of the current instances by name."""
-    found = Allocation.objects.filter(deployment=key, current=True).values_list("name", *columns)
-    return {name: values[0] if len(values) == 1 else tuple(values) for name, *values in found}
+    instances = Allocation.objects.filter(deployment=key, current=True).values_list("name", *columns)
+    return {name: values[0] if len(values) == 1 else tuple(values) for name, *values in instances}
 
 
-def due(key: str) -> str:
+def get_due_message(key: str) -> str:
     """Return the last word of the message that is due for the other site."""
     message = find_due_part_message(Part.objects.get(deployment=key), timezone.now())
     return message.behavior.rpartition("/")[2] if message else ""
 
 
-def stops(key: str, name: str) -> None:
+def report_stopped(key: str, name: str) -> None:
     assert ended(Allocation.objects.get(deployment=key, name=name, current=True), "stopped")
 
 
@@ -113,11 +113,11 @@ def running_on_two_sites(old: Earlier) -> Iterator[None]:
     old.allocation("b", far=True)
     yield
     assert deployment_advance(old.key) == "Running"
-    assert rows(old.key, "pk", "desired", "attempt", "execution_id", "leased", "host") == {
+    assert read_columns(old.key, "pk", "desired", "attempt", "execution_id", "leased", "host") == {
         "a": (f"{old.key}_a.a", "run", 1, f"{old.key}-a", False, ""),
         "b": (f"{old.key}_b.b", "run", 1, f"{old.key}-b", True, "node.example"),
     }
-    assert (due(old.key), Deployment.objects.get(pk=old.key).source) == ("state", "as submitted")
+    assert (get_due_message(old.key), Deployment.objects.get(pk=old.key).source) == ("state", "as submitted")
 
 
 def committing(old: Earlier) -> Iterator[None]:
@@ -126,11 +126,14 @@ def committing(old: Earlier) -> Iterator[None]:
     old.share("b", "committed")
     yield
     deployment_advance(old.key)
-    assert (due(old.key), rows(old.key, "desired", "execution_id")) == ("revert", {"a": ("retire", "")})
+    assert (get_due_message(old.key), read_columns(old.key, "desired", "execution_id")) == (
+        "revert",
+        {"a": ("retire", "")},
+    )
     Part.objects.filter(deployment=old.key).update(state="ended")
-    stops(old.key, "a")
+    report_stopped(old.key, "a")
     assert deployment_advance(old.key) == "Provisioning"
-    assert rows(old.key, "desired", "attempt") == {"a": ("run", 1), "b": ("run", 1)}
+    assert read_columns(old.key, "desired", "attempt") == {"a": ("run", 1), "b": ("run", 1)}
 
 
 def allocating(old: Earlier) -> Iterator[None]:
@@ -140,7 +143,10 @@ def allocating(old: Earlier) -> Iterator[None]:
     old.allocation("b", far=True, **UNBEGUN | {"start_wanted": True})
     yield
     assert deployment_advance(old.key) == "Committing"
-    assert (due(old.key), rows(old.key, "desired")) == ("allocate", {"a": "run", "b": "run"})
+    assert (get_due_message(old.key), read_columns(old.key, "desired")) == (
+        "allocate",
+        {"a": "run", "b": "run"},
+    )
 
 
 def starting_over(old: Earlier) -> Iterator[None]:
@@ -149,9 +155,9 @@ def starting_over(old: Earlier) -> Iterator[None]:
     old.share("b", "ended", lost_at=timezone.now())
     old.allocation("b", far=True, status="terminated")
     yield
-    stops(old.key, "a")
+    report_stopped(old.key, "a")
     assert deployment_advance(old.key) == "Provisioning"
-    assert rows(old.key, "desired", "attempt", "node__site") == dict.fromkeys("ab", ("run", 2, ""))
+    assert read_columns(old.key, "desired", "attempt", "node__site") == dict.fromkeys("ab", ("run", 2, ""))
 
 
 def updating_with_a_deleted_row(old: Earlier) -> Iterator[None]:
@@ -159,7 +165,7 @@ def updating_with_a_deleted_row(old: Earlier) -> Iterator[None]:
     old.allocation("a")
     yield
     assert deployment_advance(old.key) == "Updating"
-    assert rows(old.key, "status", "attempt") == {"a": ("running", 1), "b": ("pending", 5)}
+    assert read_columns(old.key, "status", "attempt") == {"a": ("running", 1), "b": ("pending", 5)}
 
 
 def updating_with_a_refused_start(old: Earlier) -> Iterator[None]:
@@ -169,7 +175,10 @@ def updating_with_a_refused_start(old: Earlier) -> Iterator[None]:
     old.allocation("b", far=True, **UNBEGUN | {"start_wanted": True})
     yield
     assert deployment_advance(old.key) == "Updating"
-    assert (due(old.key), rows(old.key, "desired")) == ("revert", {"a": "run", "b": "retire"})
+    assert (get_due_message(old.key), read_columns(old.key, "desired")) == (
+        "revert",
+        {"a": "run", "b": "retire"},
+    )
 
 
 def leaving_its_node(old: Earlier) -> Iterator[None]:
@@ -177,9 +186,9 @@ def leaving_its_node(old: Earlier) -> Iterator[None]:
     old.allocation("a", stop_wanted=True, moves=True, status="completed")
     old.allocation("b", stop_wanted=True, moves=True)
     yield
-    stops(old.key, "b")
+    report_stopped(old.key, "b")
     deployment_advance(old.key)
-    assert rows(old.key, "status", "attempt") == {"a": ("completed", 1), "b": ("pending", 2)}
+    assert read_columns(old.key, "status", "attempt") == {"a": ("completed", 1), "b": ("pending", 2)}
 
 
 def restarting(old: Earlier) -> Iterator[None]:
@@ -187,13 +196,13 @@ def restarting(old: Earlier) -> Iterator[None]:
     old.allocation("a", stop_wanted=True, restart_why="asked for by ann")
     old.allocation("b", status="pending", attempt=2, restart_why="it failed", restart_at=timezone.now())
     yield
-    found = Allocation.objects.filter(deployment=old.key)
-    assert [(row.stopping, row.restart_why) for row in found] == [
+    instances = Allocation.objects.filter(deployment=old.key)
+    assert [(row.stopping, row.restart_why) for row in instances] == [
         (True, "asked for by ann"),
         (False, "it failed"),
     ]
-    stops(old.key, "a")
-    assert rows(old.key, "status", "attempt") == dict.fromkeys("ab", ("pending", 2))
+    report_stopped(old.key, "a")
+    assert read_columns(old.key, "status", "attempt") == dict.fromkeys("ab", ("pending", 2))
 
 
 def stopping_on_another_site(old: Earlier) -> Iterator[None]:
@@ -202,7 +211,7 @@ def stopping_on_another_site(old: Earlier) -> Iterator[None]:
     old.allocation("a")
     old.allocation("b", far=True, stop_wanted=True)
     yield
-    assert due(old.key) == "shutdown"
+    assert get_due_message(old.key) == "shutdown"
 
 
 def stopping(old: Earlier) -> Iterator[None]:
@@ -211,8 +220,8 @@ def stopping(old: Earlier) -> Iterator[None]:
     old.share("b", "reverting", stop_asked_at=timezone.now())
     old.allocation("b", far=True)
     yield
-    stops(old.key, "a")
-    assert (deployment_advance(old.key), due(old.key)) == ("ShuttingDown", "revert")
+    report_stopped(old.key, "a")
+    assert (deployment_advance(old.key), get_due_message(old.key)) == ("ShuttingDown", "revert")
 
 
 def failing(old: Earlier) -> Iterator[None]:
@@ -220,7 +229,7 @@ def failing(old: Earlier) -> Iterator[None]:
     old.allocation("a", stop_wanted=True)
     old.allocation("b", status="failed")
     yield
-    stops(old.key, "a")
+    report_stopped(old.key, "a")
     assert deployment_advance(old.key) == "Failed"
     assert Deployment.objects.get(pk=old.key).reason == "b has failed"
 
@@ -235,7 +244,7 @@ def two_shares_of_one_site(old: Earlier) -> Iterator[None]:
     yield
     assert deployment_advance(old.key) == "Running"
     assert list(Part.objects.filter(deployment=old.key).values_list("epoch", "state")) == [(2, "allocated")]
-    assert rows(old.key, "round")["b"] == 2
+    assert read_columns(old.key, "round")["b"] == 2
 
 
 def a_committed_job(old: Earlier) -> Iterator[None]:
@@ -243,7 +252,7 @@ def a_committed_job(old: Earlier) -> Iterator[None]:
     old.allocation("a", **UNBEGUN)
     yield
     assert deployment_advance(old.key) == "Committing"
-    assert rows(old.key, "desired", "round", "execution_id") == {"a": ("hold", 3, "")}
+    assert read_columns(old.key, "desired", "round", "execution_id") == {"a": ("hold", 3, "")}
 
 
 def a_running_job(old: Earlier) -> Iterator[None]:
@@ -252,7 +261,7 @@ def a_running_job(old: Earlier) -> Iterator[None]:
     old.allocation("b", status="terminated", stop_wanted=True)
     yield
     assert deployment_advance(old.key) == "Running"
-    assert rows(old.key, "desired", "round", "attempt") == {"a": ("run", 3, 1), "b": ("stop", 3, 1)}
+    assert read_columns(old.key, "desired", "round", "attempt") == {"a": ("run", 3, 1), "b": ("stop", 3, 1)}
 
 
 CASES: tuple[Case, ...] = (
@@ -286,7 +295,7 @@ def earlier_tables() -> Iterator[Apps]:
 @pytest.mark.timeout(600)
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.long
-def test_the_engine_goes_on_from_every_state_of_the_earlier_release(subtests: pytest.Subtests) -> None:
+def test_engine_continues_from_every_state_of_release_0_2(subtests: pytest.Subtests) -> None:
     here, far, owner = make_node(), make_node(), make_owner()
     Node.objects.filter(pk=far.pk).update(site=FAR)
     launched = submit(here, owner, TREE).pk

@@ -1,4 +1,4 @@
-"""A new version under the same name takes the place of the old one once it is prepared, and never before."""
+"""A new deployment with the same name replaces the old one only once it is prepared."""
 
 from __future__ import annotations
 
@@ -36,70 +36,70 @@ class Shop:
     def __init__(self, node: Node, owner: Identity) -> None:
         self.node, self.owner = node, owner
 
-    def submit(self, cores: float = 2, kind: str = "service", **asked: Any) -> Deployment:
+    def submit(self, cores: float = 2, kind: str = "service", **options: Any) -> Deployment:
         execution = {"type": "docker", "image": "web", "keep_container": True}
         web = world.allocation(kind, executor="docker", execution=execution, volumes=[DATA])
         web["resources"]["cpu"] = {"cores": cores}
         tree = world.ensemble({"web": web}, nodes={"here": {"allocations": ["web"]} | PORT})
-        return step(world.submit(self.node, self.owner, tree, name="shop", **asked))
+        return step(world.submit(self.node, self.owner, tree, name="shop", **options))
 
-    def replace(self, **asked: Any) -> Deployment:
-        return self.submit(replace_same=True, **asked)
+    def replace(self, **options: Any) -> Deployment:
+        return self.submit(replace_same=True, **options)
 
-    def ask(self, verb: str, **payload: Any) -> dict[str, Any]:
-        path = f"/dms/node/deployment/{verb}"
+    def send_command(self, command: str, **payload: Any) -> dict[str, Any]:
+        path = f"/dms/node/deployment/{command}"
         return invoke(identity=self.owner, path=path, payload=payload, source="rest", node=self.node).wire()
 
     @property
     def meant(self) -> Deployment:
         return deployment_get(self.owner, "shop")
 
-    def words(self, row: Deployment) -> str:
-        found = find_succession_status(fresh(row), self.owner)
-        return found.words if found else ""
+    def describe_succession(self, row: Deployment) -> str:
+        succession = find_succession_status(reload(row), self.owner)
+        return succession.words if succession else ""
 
 
-def fresh(row: Deployment) -> Deployment:
+def reload(row: Deployment) -> Deployment:
     return Deployment.objects.get(pk=row.pk)
 
 
 def step(row: Deployment) -> Deployment:
     deployment_advance(row.pk)
-    return fresh(row)
+    return reload(row)
 
 
-def up(row: Deployment) -> Deployment:
-    assert begun(step(row))
+def finish_start(row: Deployment) -> Deployment:
+    assert is_starting(step(row))
     assert world.started(row.allocations.get())
     assert step(row).status == states.RUNNING
-    return fresh(row)
+    return reload(row)
 
 
-def prepared(row: Deployment) -> Deployment:
+def finish_preparation(row: Deployment) -> Deployment:
     allocation_prepared(row.instances.get(desired=states.Desired.STANDBY, status="pending"))
     return step(row)
 
 
-def down(row: Deployment) -> Deployment:
+def finish_stop(row: Deployment) -> Deployment:
     assert step(row).stopping
     world.ended(row.allocations.get(), "stopped")
     assert step(row).status == states.COMPLETED
-    return fresh(row)
+    return reload(row)
 
 
-def broken(row: Deployment) -> Deployment:
+def fail_on_missing_image(row: Deployment) -> Deployment:
     world.ended(row.allocations.get(), "image_missing", None)
     assert step(row).status == states.FAILED
-    return fresh(row)
+    return reload(row)
 
 
-def begun(row: Deployment) -> bool:
+def is_starting(row: Deployment) -> bool:
     return row.instances.filter(status="pending").exclude(execution_id="").exists()
 
 
-def untouched(row: Deployment) -> bool:
-    wishes = list(row.instances.values_list("desired", "status"))
-    return not step(row).stopping and wishes == [("run", "running")]
+def keeps_running(row: Deployment) -> bool:
+    instance_states = list(row.instances.values_list("desired", "status"))
+    return not step(row).stopping and instance_states == [("run", "running")]
 
 
 @pytest.fixture
@@ -110,194 +110,200 @@ def shop(monkeypatch: pytest.MonkeyPatch) -> Shop:
 
 @pytest.fixture
 def old(shop: Shop) -> Deployment:
-    return up(shop.submit())
+    return finish_start(shop.submit())
 
 
-def test_it_starts_when_it_is_prepared_and_the_old_one_has_released_its_port(
-    shop: Shop, old: Deployment
-) -> None:
+def test_replacement_starts_once_it_is_prepared_and_the_port_is_free(shop: Shop, old: Deployment) -> None:
     set_quota(shop.owner, {"deployments": 1, "cpu_centicores": 200})
     new = shop.replace()
-    assert untouched(old)
-    assert not begun(prepared(new))
-    down(old)
-    assert up(new).allocations.get().ports == old.allocations.get().ports
+    assert keeps_running(old)
+    assert not is_starting(finish_preparation(new))
+    finish_stop(old)
+    assert finish_start(new).allocations.get().ports == old.allocations.get().ports
     assert [row.text for row in new.events.filter(data__has_key="replaced")] == [
         f"replaces shop ({old.pk[:8]})"
     ]
-    assert (shop.words(old), shop.words(new)) == (f"the new version {new.pk[:8]} has replaced it", "")
+    assert (shop.describe_succession(old), shop.describe_succession(new)) == (
+        f"the new version {new.pk[:8]} has replaced it",
+        "",
+    )
 
 
 def test_a_refused_version_leaves_the_old_one_running(shop: Shop, old: Deployment) -> None:
     set_quota(shop.owner, {"cpu_centicores": 10})
     with pytest.raises(Refusal, match="cores"):
         shop.replace()
-    assert untouched(old)
+    assert keeps_running(old)
 
 
 @pytest.mark.parametrize("fault", ["too large", "no image"])
-def test_a_failed_version_leaves_the_old_one_running_and_both_say_so(
+def test_failed_replacement_keeps_the_old_version_and_is_reported_on_both(
     shop: Shop, old: Deployment, fault: str
 ) -> None:
-    new = shop.replace(cores=3) if fault == "too large" else broken(shop.replace())
+    new = shop.replace(cores=3) if fault == "too large" else fail_on_missing_image(shop.replace())
     assert new.status == states.FAILED
     assert new.reason.endswith(f"; shop ({old.pk[:8]}) keeps running")
-    assert untouched(old)
-    assert shop.words(old) == f"the new version {new.pk[:8]} has not replaced it"
+    assert keeps_running(old)
+    assert shop.describe_succession(old) == f"the new version {new.pk[:8]} has not replaced it"
     assert old.events.latest("pk").text == f"{new.pk[:8]} has ended without replacing it"
     assert list(Reservation.objects.values_list("deployment_id", flat=True)) == [old.pk]
 
 
-def test_the_name_and_the_web_address_lead_to_the_version_that_serves(shop: Shop, old: Deployment) -> None:
+def test_name_and_web_address_resolve_to_the_serving_version(shop: Shop, old: Deployment) -> None:
     address = ensure_web_address(old.allocations.get(), 80)
     new = shop.replace()
     assert (shop.meant, find_address_allocation(address)) == (old, old.allocations.get())
-    prepared(new)
+    finish_preparation(new)
     assert (shop.meant, find_address_allocation(address)) == (new, new.allocations.get())
 
 
-def test_the_name_never_means_a_version_that_did_not_take_over(shop: Shop, old: Deployment) -> None:
-    broken(shop.replace())
+def test_name_does_not_resolve_to_a_failed_replacement(shop: Shop, old: Deployment) -> None:
+    fail_on_missing_image(shop.replace())
     assert shop.meant == old
-    shop.ask("shutdown", ID="shop")
-    down(old)
-    assert shop.ask("start", ID="shop")["ID"] == old.pk
+    shop.send_command("shutdown", ID="shop")
+    finish_stop(old)
+    assert shop.send_command("start", ID="shop")["ID"] == old.pk
 
 
 def test_a_stop_by_name_ends_both_versions(shop: Shop, old: Deployment) -> None:
     new = shop.replace()
-    shop.ask("shutdown", ID="shop")
-    down(old)
+    shop.send_command("shutdown", ID="shop")
+    finish_stop(old)
     step(new)
     assert (step(new).outcome, shop.meant) == ("cancelled", old)
 
 
 def test_a_cancelled_version_leaves_the_old_one_running(shop: Shop, old: Deployment) -> None:
     new = shop.replace()
-    assert f"cancel {new.pk[:8]}" in shop.words(new)
-    shop.ask("shutdown", ID=new.pk[:8])
+    assert f"cancel {new.pk[:8]}" in shop.describe_succession(new)
+    shop.send_command("shutdown", ID=new.pk[:8])
     step(new)
     assert step(new).status == states.COMPLETED
-    shop.ask("delete", ID=new.pk)
-    assert (untouched(old), shop.words(old)) == (True, "")
+    shop.send_command("delete", ID=new.pk)
+    assert (keeps_running(old), shop.describe_succession(old)) == (True, "")
 
 
-def test_it_is_prepared_first_also_if_the_old_one_is_deleted_meanwhile(shop: Shop, old: Deployment) -> None:
+def test_replacement_is_prepared_first_even_if_its_predecessor_is_deleted(
+    shop: Shop, old: Deployment
+) -> None:
     new = shop.replace()
-    shop.ask("shutdown", ID=old.pk[:8])
-    down(old)
-    shop.ask("delete", ID=old.pk)
-    assert not begun(step(new))
-    assert begun(prepared(new))
+    shop.send_command("shutdown", ID=old.pk[:8])
+    finish_stop(old)
+    shop.send_command("delete", ID=old.pk)
+    assert not is_starting(step(new))
+    assert is_starting(finish_preparation(new))
 
 
 def test_a_third_version_cancels_the_second_which_is_not_prepared(shop: Shop, old: Deployment) -> None:
     second, third = shop.replace(), shop.replace()
     step(second)
-    assert (step(second).outcome, untouched(old), shop.meant) == ("cancelled", True, old)
-    prepared(third)
-    down(old)
-    up(third)
+    assert (step(second).outcome, keeps_running(old), shop.meant) == ("cancelled", True, old)
+    finish_preparation(third)
+    finish_stop(old)
+    finish_start(third)
 
 
-def test_a_third_version_spares_the_second_which_has_stopped_the_first(shop: Shop, old: Deployment) -> None:
-    second = prepared(shop.replace())
+def test_failed_third_version_leaves_the_second_running(shop: Shop, old: Deployment) -> None:
+    second = finish_preparation(shop.replace())
     third = shop.replace()
     assert third.status == states.PROVISIONING
-    down(old)
-    up(second)
-    assert broken(third).reason.endswith(f"shop ({second.pk[:8]}) keeps running")
-    assert untouched(second)
+    finish_stop(old)
+    finish_start(second)
+    assert fail_on_missing_image(third).reason.endswith(f"shop ({second.pk[:8]}) keeps running")
+    assert keeps_running(second)
 
 
-def test_it_gets_the_room_of_one_that_is_being_stopped(shop: Shop, old: Deployment) -> None:
-    shop.ask("shutdown", ID="shop")
-    new = prepared(shop.replace())
-    down(old)
-    up(new)
+def test_replacement_uses_the_capacity_of_a_stopping_predecessor(shop: Shop, old: Deployment) -> None:
+    shop.send_command("shutdown", ID="shop")
+    new = finish_preparation(shop.replace())
+    finish_stop(old)
+    finish_start(new)
 
 
-def test_the_quota_leaves_out_a_namesake_that_is_being_stopped(shop: Shop, old: Deployment) -> None:
+def test_quota_ignores_a_stopping_deployment_of_the_same_name(shop: Shop, old: Deployment) -> None:
     set_quota(shop.owner, {"deployments": 1})
-    shop.ask("shutdown", ID="shop")
+    shop.send_command("shutdown", ID="shop")
     assert shop.submit(queue=True).queued_at is not None
 
 
 def test_the_old_one_runs_while_the_new_one_is_queued(shop: Shop) -> None:
-    old = up(shop.submit(cores=1))
-    other = up(
+    old = finish_start(shop.submit(cores=1))
+    other = finish_start(
         step(world.submit(shop.node, shop.owner, world.ensemble({"one": world.allocation("service")})))
     )
     new = shop.replace(queue=True)
-    assert (new.queued_at is not None, untouched(old), shop.meant) == (True, True, old)
-    shop.ask("shutdown", ID=other.pk)
-    down(other)
-    prepared(step(new))
-    down(old)
-    up(new)
+    assert (new.queued_at is not None, keeps_running(old), shop.meant) == (True, True, old)
+    shop.send_command("shutdown", ID=other.pk)
+    finish_stop(other)
+    finish_preparation(step(new))
+    finish_stop(old)
+    finish_start(new)
 
 
 def test_a_running_task_is_replaced_like_a_service(shop: Shop) -> None:
-    old = up(shop.submit(kind="task"))
-    new = prepared(shop.replace(kind="task"))
-    down(old)
-    up(new)
+    old = finish_start(shop.submit(kind="task"))
+    new = finish_preparation(shop.replace(kind="task"))
+    finish_stop(old)
+    finish_start(new)
 
 
-def test_after_a_failed_version_it_starts_at_once(shop: Shop) -> None:
-    broken(shop.submit())
-    assert begun(shop.replace())
+def test_replacement_of_a_failed_deployment_starts_at_once(shop: Shop) -> None:
+    fail_on_missing_image(shop.submit())
+    assert is_starting(shop.replace())
 
 
 def test_start_tries_a_failed_replacement_again(shop: Shop, old: Deployment) -> None:
-    new = broken(shop.replace())
-    shop.ask("start", ID=new.pk)
-    assert (begun(step(new)), untouched(old), shop.meant) == (False, True, old)
-    prepared(new)
-    down(old)
-    up(new)
+    new = fail_on_missing_image(shop.replace())
+    shop.send_command("start", ID=new.pk)
+    assert (is_starting(step(new)), keeps_running(old), shop.meant) == (False, True, old)
+    finish_preparation(new)
+    finish_stop(old)
+    finish_start(new)
 
 
-def test_the_old_one_comes_back_with_its_publication_if_the_new_one_cannot_start(
+def test_restarted_predecessor_regains_its_publication_after_a_failed_replacement(
     shop: Shop, old: Deployment
 ) -> None:
-    shop.ask("publish", EnsembleID="shop", Port=80, Access="everybody")
-    new = prepared(shop.replace())
+    shop.send_command("publish", EnsembleID="shop", Port=80, Access="everybody")
+    new = finish_preparation(shop.replace())
     assert WebAddress.objects.get().deployment == old
-    down(old)
-    assert begun(step(new))
+    finish_stop(old)
+    assert is_starting(step(new))
     assert WebAddress.objects.get().deployment == new
-    broken(new)
-    assert shop.words(new).endswith(f"start {old.pk[:8]}")
-    shop.ask("start", ID=old.pk[:8])
-    assert up(old).allocations.get().ports == new.allocations.get().ports
-    assert (shop.meant, WebAddress.objects.get().deployment, shop.words(new)) == (old, old, "")
-    shop.ask("shutdown", ID="shop")
-    assert down(old) == shop.meant
+    fail_on_missing_image(new)
+    assert shop.describe_succession(new).endswith(f"start {old.pk[:8]}")
+    shop.send_command("start", ID=old.pk[:8])
+    assert finish_start(old).allocations.get().ports == new.allocations.get().ports
+    assert (shop.meant, WebAddress.objects.get().deployment, shop.describe_succession(new)) == (old, old, "")
+    shop.send_command("shutdown", ID="shop")
+    assert finish_stop(old) == shop.meant
 
 
-def test_the_old_one_never_begins_with_an_empty_volume_beside_its_successor(shop: Shop) -> None:
-    def version(**asked: Any) -> Deployment:
+def test_predecessor_cannot_start_while_its_successor_has_its_unnamed_volume(shop: Shop) -> None:
+    def version(**options: Any) -> Deployment:
         tree = world.ensemble({"db": world.allocation("service")})
-        return step(world.submit(shop.node, shop.owner, tree, name="shop", **asked))
+        return step(world.submit(shop.node, shop.owner, tree, name="shop", **options))
 
-    def volume_of(row: Deployment) -> str:
+    def claim_volume(row: Deployment) -> str:
         return claim_unnamed_volumes(row.allocations.get(), ["/data"], str)["/data"]
 
-    old = up(version())
-    first = volume_of(old)
-    new = prepared(version(replace_same=True))
-    down(old)
-    assert volume_of(up(new)) == first
-    shop.ask("start", ID=old.pk)
+    old = finish_start(version())
+    first = claim_volume(old)
+    new = finish_preparation(version(replace_same=True))
+    finish_stop(old)
+    assert claim_volume(finish_start(new)) == first
+    shop.send_command("start", ID=old.pk)
     with pytest.raises(Refusal, match="has its volume"):
-        volume_of(step(old))
+        claim_volume(step(old))
 
 
-def test_the_answer_warns_that_the_new_version_will_be_public(shop: Shop, old: Deployment) -> None:
-    shop.ask("publish", EnsembleID="shop", Port=80, Access="everybody")
-    answer = shop.ask("new", Ensemble=old.source, Name="shop", Replace=True)
-    assert (answer["Replaced"], [one["port"] for one in answer["Public"]]) == ([old.pk], [80])
+def test_response_warns_that_the_replacement_will_be_public(shop: Shop, old: Deployment) -> None:
+    shop.send_command("publish", EnsembleID="shop", Port=80, Access="everybody")
+    response = shop.send_command("new", Ensemble=old.source, Name="shop", Replace=True)
+    assert (response["Replaced"], [publication["port"] for publication in response["Public"]]) == (
+        [old.pk],
+        [80],
+    )
 
 
 def test_the_containers_of_a_replaced_version_no_longer_count_as_disk(shop: Shop, old: Deployment) -> None:
@@ -306,7 +312,7 @@ def test_the_containers_of_a_replaced_version_no_longer_count_as_disk(shop: Shop
         node=shop.node, allocation_id=row.pk, owner=shop.owner, deployment_id=old.pk, executor="docker",
         size_bytes=world.GIB, measured_at=row.created_at,
     )  # fmt: skip
-    prepared(shop.replace())
-    down(old)
+    finish_preparation(shop.replace())
+    finish_stop(old)
     assert not list_kept_containers().filter(deployment=old).exists()
     assert not KeptContainer.objects.exists()

@@ -1,4 +1,4 @@
-"""What has run for as long as it may is ended, services well and tasks as failed."""
+"""Work stops at its `max_runtime`: services complete, and tasks fail."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.deployments import updating, world
 
 @pytest.mark.django_db
 @pytest.mark.parametrize(("kind", "end"), [("service", states.COMPLETED), ("task", states.FAILED)])
-def test_it_ends_after_its_time_and_not_before(kind: str, end: str) -> None:
+def test_deployment_stops_only_after_its_max_runtime(kind: str, end: str) -> None:
     node = world.make_node()
     tree = world.ensemble({"one": world.allocation(kind)}, max_runtime="1h")
     deployment = world.submit(node, world.make_owner(), tree)
@@ -36,7 +36,7 @@ def test_it_ends_after_its_time_and_not_before(kind: str, end: str) -> None:
 
 
 @pytest.mark.django_db
-def test_a_paused_update_does_not_stop_the_clock() -> None:
+def test_max_runtime_applies_during_a_paused_update() -> None:
     node, limit = world.make_node(), {"max_runtime": "1h"}
     deployment = world.submit(node, world.make_owner(), updating.tree(web=updating.service()) | limit)
     updating.played(deployment)
@@ -47,7 +47,7 @@ def test_a_paused_update_does_not_stop_the_clock() -> None:
 
 
 @pytest.mark.django_db
-def test_an_attempt_is_overdue_after_its_own_time() -> None:
+def test_attempt_is_overdue_after_the_max_runtime_of_its_allocation() -> None:
     node = world.make_node()
     limited = world.allocation("service", max_runtime="1h")
     deployment = world.submit(
@@ -69,7 +69,7 @@ def test_an_attempt_is_overdue_after_its_own_time() -> None:
 @pytest.mark.parametrize(
     ("own", "asked", "holds"), [("1h", 60.0, 60), ("1m", 3600.0, 60), (None, 90.5, 90.5), ("1h", None, 3600)]
 )
-def test_the_shorter_of_the_ensembles_and_the_askers_time_holds(
+def test_shorter_max_runtime_of_ensemble_and_request_applies(
     own: str | None, asked: float | None, holds: float
 ) -> None:
     root = {"max_runtime": own} if own else {}

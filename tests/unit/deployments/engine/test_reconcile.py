@@ -33,8 +33,8 @@ PART = PartFacts(site=THERE.site, name="there", state=PartState.ALLOCATED, heard
 LAUNCH: dict[str, Any] = {"running_at": None, "status": Status.PROVISIONING}
 
 
-def running(name: str, image: str = "1", **changes: Any) -> Instance:
-    one = Instance(
+def make_instance(name: str, image: str = "1", **changes: Any) -> Instance:
+    instance = Instance(
         key=f"{name}:{image}",
         name=name,
         node=NODES[name],
@@ -47,23 +47,23 @@ def running(name: str, image: str = "1", **changes: Any) -> Instance:
         attempt=1,
         begun=True,
     )
-    return replace(one, **changes)
+    return replace(instance, **changes)
 
 
-def new(name: str, image: str = "2", **changes: Any) -> Instance:
+def make_successor(name: str, image: str = "2", **changes: Any) -> Instance:
     """Return an instance that stands by for another one."""
     waits = {"desired": Desired.STANDBY, "status": AllocationStatus.PENDING, "begun": False, "current": False}
-    return running(name, image, **waits | changes)
+    return make_instance(name, image, **waits | changes)
 
 
-def facts(version: str, *instances: Instance, **changes: Any) -> DeploymentFacts:
+def make_facts(version: str, *instances: Instance, **changes: Any) -> DeploymentFacts:
     """Return a Running deployment. `version` names each allocation with its image, as in `db:1 web:2`."""
-    images = dict(one.split(":") for one in version.split())
+    images = dict(pair.split(":") for pair in version.split())
     usual = DeploymentFacts(
         id="shop",
         version={name: wanted(name, image=image) for name, image in images.items()},
         instances=instances,
-        parts={PART.site: PART} if any(one.site for one in instances) else {},
+        parts={PART.site: PART} if any(instance.site for instance in instances) else {},
         status=Status.RUNNING,
         changed_at=NOW,
         begun_at=NOW,
@@ -74,45 +74,49 @@ def facts(version: str, *instances: Instance, **changes: Any) -> DeploymentFacts
     return replace(usual, **changes)
 
 
-def actions(given: DeploymentFacts) -> list[str]:
-    return [f"{action.verb} {action.subject}".strip() for action in reconcile(given, NOW).actions]
+def plan_actions(facts: DeploymentFacts) -> list[str]:
+    return [f"{action.verb} {action.subject}".strip() for action in reconcile(facts, NOW).actions]
 
 
 def test_a_changed_allocation_runs_until_its_successor_is_prepared() -> None:
-    assert actions(facts("mail:2 db:1", running("mail"), running("db"))) == ["ask for bids for mail"]
-    assert actions(facts("mail:2", running("mail"), new("mail"))) == []
-    assert actions(facts("mail:2", running("mail"), new("mail", prepared=True))) == ["retire post.mail"]
+    assert plan_actions(make_facts("mail:2 db:1", make_instance("mail"), make_instance("db"))) == [
+        "ask for bids for mail"
+    ]
+    assert plan_actions(make_facts("mail:2", make_instance("mail"), make_successor("mail"))) == []
+    assert plan_actions(
+        make_facts("mail:2", make_instance("mail"), make_successor("mail", prepared=True))
+    ) == ["retire post.mail"]
 
 
 def test_an_update_waits_a_minute_for_a_provider_that_does_not_answer() -> None:
     silent = RoundFailed(
         ("post",), (fill_reason_fields({"check": "answer", "message": "there did not bid"}),)
     )
-    given = facts("mail:2", running("mail", machine=THERE), status=Status.UPDATING, bidding=silent)
+    facts = make_facts("mail:2", make_instance("mail", machine=THERE), status=Status.UPDATING, bidding=silent)
     update = UpdateFacts(
-        number=2, previous=1, other=facts("mail:1").version, round=1, patience_s=600, changed_at=NOW
+        number=2, previous=1, other=make_facts("mail:1").version, round=1, patience_s=600, changed_at=NOW
     )
-    assert actions(replace(given, update=update)) == ["tell the owner"]
+    assert plan_actions(replace(facts, update=update)) == ["tell the owner"]
     later = replace(update, changed_at=NOW - timedelta(seconds=61), anywhere=True)
-    assert actions(replace(given, update=later)) == ["go back", "end the update"]
+    assert plan_actions(replace(facts, update=later)) == ["go back", "end the update"]
 
 
 def test_a_launch_waits_for_a_late_bid_until_its_deadline() -> None:
-    given = facts(
+    facts = make_facts(
         "mail:1", status=Status.PREPARING, running_at=None, bidding=RoundFailed(("post",), (), late=("lab",))
     )
-    assert [one.reason for one in reconcile(given, NOW).actions] == ["waiting for the bid of lab"]
-    assert reconcile(given, NOW + timedelta(minutes=11)).expected.failure
-    assert reconcile(replace(given, bidding=RoundFailed(("post",), ())), NOW).expected.failure
+    assert [action.reason for action in reconcile(facts, NOW).actions] == ["waiting for the bid of lab"]
+    assert reconcile(facts, NOW + timedelta(minutes=11)).expected.failure
+    assert reconcile(replace(facts, bidding=RoundFailed(("post",), ())), NOW).expected.failure
 
 
 def test_a_site_does_not_count_its_own_stall_as_the_silence_of_a_provider() -> None:
-    given, later = facts("mail:1", running("mail", machine=THERE)), NOW + timedelta(minutes=5)
-    assert list(mark_silent_sites_lost(given, later))
-    assert not list(mark_silent_sites_lost(replace(given, awake_at=later - timedelta(seconds=5)), later))
+    facts, later = make_facts("mail:1", make_instance("mail", machine=THERE)), NOW + timedelta(minutes=5)
+    assert list(mark_silent_sites_lost(facts, later))
+    assert not list(mark_silent_sites_lost(replace(facts, awake_at=later - timedelta(seconds=5)), later))
 
 
-def test_a_slow_site_counts_as_lost_only_when_its_longer_lease_must_be_over() -> None:
+def test_slow_site_is_lost_only_after_its_longer_lease_expires() -> None:
     slack = compute_lease_slack(timedelta(seconds=10))
     assert slack > compute_lease_slack(timedelta(seconds=1)) == timedelta()
     lease = PartLease([LeasedInstance(redeploys=False, wanted=True)], False, NOW, NUMBERS.job_lease_s, slack)
@@ -122,162 +126,199 @@ def test_a_slow_site_counts_as_lost_only_when_its_longer_lease_must_be_over() ->
 
 
 def test_a_dropped_allocation_runs_until_the_whole_version_is_prepared() -> None:
-    assert actions(facts("cache:2", running("mail"))) == ["ask for bids for cache"]
-    held = new("cache", current=True, desired=Desired.HOLD, in_way=("mail",))
-    assert actions(facts("cache:2", running("mail"), held)) == ["prepare memory.cache"]
-    prepared = new("cache", current=True, prepared=True, in_way=("mail",))
-    assert actions(facts("cache:2", running("mail"), prepared)) == ["retire post.mail", "remove post.mail"]
+    assert plan_actions(make_facts("cache:2", make_instance("mail"))) == ["ask for bids for cache"]
+    held = make_successor("cache", current=True, desired=Desired.HOLD, in_way=("mail",))
+    assert plan_actions(make_facts("cache:2", make_instance("mail"), held)) == ["prepare memory.cache"]
+    prepared = make_successor("cache", current=True, prepared=True, in_way=("mail",))
+    assert plan_actions(make_facts("cache:2", make_instance("mail"), prepared)) == [
+        "retire post.mail",
+        "remove post.mail",
+    ]
 
 
 def test_an_ensemble_node_keeps_its_former_version_if_one_successor_cannot_be_prepared() -> None:
-    failed = new("db", status=AllocationStatus.FAILED, cause="image_missing")
-    given = facts("db:2 web:2", running("db"), failed, running("web"), new("web", prepared=True))
-    plan = reconcile(replace(given, status=Status.UPDATING), NOW)
+    failed = make_successor("db", status=AllocationStatus.FAILED, cause="image_missing")
+    facts = make_facts(
+        "db:2 web:2", make_instance("db"), failed, make_instance("web"), make_successor("web", prepared=True)
+    )
+    plan = reconcile(replace(facts, status=Status.UPDATING), NOW)
     assert (plan.actions, plan.expected.status) == ((), Status.RUNNING)
     assert "its former version keeps running" in reconcile(plan.expected, NOW).expected.reason
 
 
 def test_a_successor_does_not_start_before_the_successor_of_its_dependency() -> None:
-    stopping = running("db", desired=Desired.RETIRE)
-    stopped = running("web", desired=Desired.RETIRE, status=AllocationStatus.TERMINATED)
-    given = facts("db:2 web:2", stopping, new("db", prepared=True), stopped, new("web", prepared=True))
-    assert actions(given) == []
+    stopping = make_instance("db", desired=Desired.RETIRE)
+    stopped = make_instance("web", desired=Desired.RETIRE, status=AllocationStatus.TERMINATED)
+    facts = make_facts(
+        "db:2 web:2",
+        stopping,
+        make_successor("db", prepared=True),
+        stopped,
+        make_successor("web", prepared=True),
+    )
+    assert plan_actions(facts) == []
 
 
-def test_a_successor_does_not_start_what_somebody_has_stopped() -> None:
-    stopped = running("mail", desired=Desired.STOP, status=AllocationStatus.TERMINATED)
-    plan = reconcile(facts("mail:2 db:1", stopped, new("mail", prepared=True), running("db")), NOW)
-    assert [one.name for one in plan.expected.active] == ["db"]
+def test_successor_of_a_manually_stopped_instance_does_not_start() -> None:
+    stopped = make_instance("mail", desired=Desired.STOP, status=AllocationStatus.TERMINATED)
+    plan = reconcile(
+        make_facts("mail:2 db:1", stopped, make_successor("mail", prepared=True), make_instance("db")), NOW
+    )
+    assert [instance.name for instance in plan.expected.active] == ["db"]
 
 
-def test_the_plan_foresees_that_a_whole_part_is_prepared_with_its_commit() -> None:
-    held = new("mail", machine=THERE, desired=Desired.HOLD, current=True)
+def test_legacy_part_counts_as_prepared_once_it_is_committed() -> None:
+    held = make_successor("mail", machine=THERE, desired=Desired.HOLD, current=True)
     parts = {PART.site: replace(PART, whole=True, state=PartState.COMMITTED)}
-    given = facts("mail:2", held, parts=parts, predecessors=(Predecessor(id="old", name="shop"),), **LAUNCH)
-    assert actions(reconcile(given, NOW).expected) == ["stop the former version"]
+    facts = make_facts(
+        "mail:2", held, parts=parts, predecessors=(Predecessor(id="old", name="shop"),), **LAUNCH
+    )
+    assert plan_actions(reconcile(facts, NOW).expected) == ["stop the former version"]
 
 
-def test_an_update_of_a_whole_part_does_not_end_with_the_first_report_of_a_start() -> None:
+def test_update_on_a_legacy_site_does_not_finish_on_the_first_running_report() -> None:
     update = UpdateFacts(
-        number=2, previous=1, other=facts("mail:1").version, round=0, patience_s=600, changed_at=NOW
+        number=2, previous=1, other=make_facts("mail:1").version, round=0, patience_s=600, changed_at=NOW
     )
 
     def after(up_s: int) -> list[str]:
-        one = running("mail", "2", machine=THERE, up_at=NOW - timedelta(seconds=up_s))
+        instance = make_instance("mail", "2", machine=THERE, up_at=NOW - timedelta(seconds=up_s))
         parts = {PART.site: replace(PART, whole=True)}
-        return actions(facts("mail:2", one, parts=parts, status=Status.UPDATING, update=update))
+        return plan_actions(
+            make_facts("mail:2", instance, parts=parts, status=Status.UPDATING, update=update)
+        )
 
     assert (after(0), after(10)) == ([], ["end the update"])
 
 
-def test_a_launch_that_has_stood_by_does_not_go_back_to_committing() -> None:
-    given = facts("mail:2", new("mail", machine=THERE, prepared=True, current=True), **LAUNCH)
-    assert actions(given) == ["switch over to post.mail"]
-    assert reconcile(given, NOW).expected.status is Status.PROVISIONING
+def test_launch_on_standby_does_not_return_to_committing() -> None:
+    facts = make_facts("mail:2", make_successor("mail", machine=THERE, prepared=True, current=True), **LAUNCH)
+    assert plan_actions(facts) == ["switch over to post.mail"]
+    assert reconcile(facts, NOW).expected.status is Status.PROVISIONING
 
 
-def test_a_job_that_stands_by_does_not_go_back_to_committing_with_another_instance() -> None:
-    held = new("db", current=True, desired=Desired.HOLD)
-    given = facts("mail:2 db:2", new("mail", current=True), held, job=JobFacts(confirmed_at=NOW), **LAUNCH)
-    assert reconcile(given, NOW).expected.status is Status.PROVISIONING
+def test_job_on_standby_does_not_return_to_committing_for_a_new_instance() -> None:
+    held = make_successor("db", current=True, desired=Desired.HOLD)
+    facts = make_facts(
+        "mail:2 db:2", make_successor("mail", current=True), held, job=JobFacts(confirmed_at=NOW), **LAUNCH
+    )
+    assert reconcile(facts, NOW).expected.status is Status.PROVISIONING
 
 
 @pytest.mark.parametrize(("silent_s", "kept"), [(21, True), (85, True), (87, False)])
-def test_a_provider_keeps_a_prepared_successor_while_its_orchestrator_may_count_on_it(
+def test_provider_keeps_a_prepared_successor_for_a_grace_period_after_its_lease(
     silent_s: int, kept: bool
 ) -> None:
     job = JobFacts(confirmed_at=NOW - timedelta(seconds=silent_s), lease_s=20)
-    given = facts("mail:2", new("mail", current=True, prepared=True, leased=True), job=job, **LAUNCH)
-    assert ("fail" not in actions(given)) is kept
-
-
-def test_a_version_asks_where_the_volumes_are_if_a_standby_has_taken_over_without_them() -> None:
-    ended = {"desired": Desired.RETIRE, "status": AllocationStatus.TERMINATED}
-    given = facts("db:2 web:2", running("db", **ended), running("web", machine=THERE, round=2, **ended))
-    update = UpdateFacts(
-        number=2, previous=1, other=facts("db:1 web:1").version, round=2, patience_s=600, changed_at=NOW
+    facts = make_facts(
+        "mail:2", make_successor("mail", current=True, prepared=True, leased=True), job=job, **LAUNCH
     )
-    assert given.version["db"].spec.volumes
-    assert map_former_machines(replace(given, update=update)) == {}
+    assert ("fail" not in plan_actions(facts)) is kept
 
 
-def updating(version: str, *instances: Instance) -> DeploymentFacts:
-    before = facts("db:1 web:1").version
+def test_ensemble_node_split_from_its_volumes_has_no_former_machine() -> None:
+    ended = {"desired": Desired.RETIRE, "status": AllocationStatus.TERMINATED}
+    facts = make_facts(
+        "db:2 web:2", make_instance("db", **ended), make_instance("web", machine=THERE, round=2, **ended)
+    )
+    update = UpdateFacts(
+        number=2, previous=1, other=make_facts("db:1 web:1").version, round=2, patience_s=600, changed_at=NOW
+    )
+    assert facts.version["db"].spec.volumes
+    assert map_former_machines(replace(facts, update=update)) == {}
+
+
+def make_update_facts(version: str, *instances: Instance) -> DeploymentFacts:
+    before = make_facts("db:1 web:1").version
     update = UpdateFacts(number=2, previous=1, other=before, round=1, patience_s=600, changed_at=NOW)
-    return facts(version, *instances, update=update, status=Status.UPDATING, round=2)
+    return make_facts(version, *instances, update=update, status=Status.UPDATING, round=2)
 
 
 def test_the_successor_of_a_lost_service_waits_until_its_new_dependency_is_up() -> None:
     lost = {"desired": Desired.RETIRE, "status": AllocationStatus.FAILED}
-    successors = (new(name, round=2, prepared=True) for name in ("db", "web"))
-    given = updating("db:2 web:2", running("db", **lost), running("web", **lost), *successors)
-    assert actions(given) == ["switch over to shop.db", "start shop.db"]
+    successors = (make_successor(name, round=2, prepared=True) for name in ("db", "web"))
+    facts = make_update_facts(
+        "db:2 web:2", make_instance("db", **lost), make_instance("web", **lost), *successors
+    )
+    assert plan_actions(facts) == ["switch over to shop.db", "start shop.db"]
 
 
-def test_an_update_does_not_end_in_the_step_that_gives_up_its_instance() -> None:
-    stopped = running("db", desired=Desired.STOP, status=AllocationStatus.TERMINATED)
-    given = updating("db:2 web:1", stopped, new("db", round=2, desired=Desired.HOLD), running("web"))
-    assert actions(given) == ["give up the room of shop.db"]
-    assert actions(reconcile(given, NOW).expected) == ["end the update"]
+def test_update_does_not_finish_in_the_step_that_discards_its_instance() -> None:
+    stopped = make_instance("db", desired=Desired.STOP, status=AllocationStatus.TERMINATED)
+    facts = make_update_facts(
+        "db:2 web:1", stopped, make_successor("db", round=2, desired=Desired.HOLD), make_instance("web")
+    )
+    assert plan_actions(facts) == ["give up the room of shop.db"]
+    assert plan_actions(reconcile(facts, NOW).expected) == ["end the update"]
 
 
-def test_a_successor_that_has_ended_for_good_replaces_nothing_that_works() -> None:
-    dead = running("web", "2", round=2, current=False, status=AllocationStatus.FAILED, cause="exit_code")
-    given = updating("db:1 web:2", running("db"), running("web"), dead)
-    web = given.version["web"]
+def test_failed_successor_does_not_replace_a_working_instance() -> None:
+    dead = make_instance(
+        "web", "2", round=2, current=False, status=AllocationStatus.FAILED, cause="exit_code"
+    )
+    facts = make_update_facts("db:1 web:2", make_instance("db"), make_instance("web"), dead)
+    web = facts.version["web"]
     going_on = replace(web, spec=replace(web.spec, update=UpdateSpec(failure_action=CONTINUE)))
-    plan = reconcile(replace(given, version={**given.version, "web": going_on}), NOW)
+    plan = reconcile(replace(facts, version={**facts.version, "web": going_on}), NOW)
     assert plan.actions[0].verb == "go back"
     assert plan.expected.is_serving("web")
 
 
-def test_programs_see_provisioning_even_if_the_first_report_says_running() -> None:
-    given = facts("mail:1", running("mail", machine=THERE), running_at=None, status=Status.COMMITTING)
-    first = reconcile(given, NOW).expected
+def test_status_passes_through_provisioning_even_if_the_first_report_is_running() -> None:
+    facts = make_facts(
+        "mail:1", make_instance("mail", machine=THERE), running_at=None, status=Status.COMMITTING
+    )
+    first = reconcile(facts, NOW).expected
     assert (first.status, reconcile(first, NOW).expected.status) == (Status.PROVISIONING, Status.RUNNING)
 
 
-def test_a_version_that_replaces_nothing_does_not_make_it_running_before_anything_has_started() -> None:
-    unstarted = running("mail", machine=THERE, status=AllocationStatus.PENDING, begun=False)
-    given = facts("mail:1", unstarted, status=Status.COMMITTING)
-    assert reconcile(given, NOW).expected.status is Status.UPDATING
+def test_update_without_changes_does_not_mark_an_unstarted_deployment_running() -> None:
+    unstarted = make_instance("mail", machine=THERE, status=AllocationStatus.PENDING, begun=False)
+    facts = make_facts("mail:1", unstarted, status=Status.COMMITTING)
+    assert reconcile(facts, NOW).expected.status is Status.UPDATING
 
 
-def test_a_deployment_that_was_opened_again_in_vain_ends_again() -> None:
-    refused = running("mail", status=AllocationStatus.FAILED, cause="refused")
-    plan = reconcile(facts("mail:1", refused, status=Status.FAILED), NOW)
+def test_deployment_fails_again_if_its_restart_is_refused() -> None:
+    refused = make_instance("mail", status=AllocationStatus.FAILED, cause="refused")
+    plan = reconcile(make_facts("mail:1", refused, status=Status.FAILED), NOW)
     assert (plan.expected.status, plan.expected.ended) == (Status.FAILED, True)
 
 
-def test_a_successor_on_another_site_keeps_the_count_of_attempts_that_its_site_has() -> None:
-    lost = running("mail", key="lost", desired=Desired.RETIRE, status=AllocationStatus.FAILED, attempt=3)
-    plan = reconcile(facts("mail:1", lost, new("mail", "1", machine=THERE, prepared=True)), NOW)
+def test_remote_successor_keeps_the_attempt_count_of_its_site() -> None:
+    lost = make_instance(
+        "mail", key="lost", desired=Desired.RETIRE, status=AllocationStatus.FAILED, attempt=3
+    )
+    plan = reconcile(
+        make_facts("mail:1", lost, make_successor("mail", "1", machine=THERE, prepared=True)), NOW
+    )
     assert (plan.expected.current["mail"].key, plan.expected.current["mail"].attempt) == ("mail:1", 1)
 
 
 def test_an_instance_keeps_its_lease_when_a_new_version_drops_it() -> None:
-    leased = running("mail", machine=THERE, leased=True, redeploy=True)
-    assert actions(facts("cache:2", leased)) == ["ask for bids for cache"]
+    leased = make_instance("mail", machine=THERE, leased=True, redeploy=True)
+    assert plan_actions(make_facts("cache:2", leased)) == ["ask for bids for cache"]
 
 
-GONE = running("db", desired=Desired.RETIRE, status=AllocationStatus.TERMINATED)
-ELSEWHERE = new("db", machine=THERE, prepared=True, round=2)
+GONE = make_instance("db", desired=Desired.RETIRE, status=AllocationStatus.TERMINATED)
+ELSEWHERE = make_successor("db", machine=THERE, prepared=True, round=2)
 
 
-def test_an_ensemble_node_stays_where_it_works_if_its_update_has_ended_half_way() -> None:
-    given = facts("db:2 web:2", GONE, ELSEWHERE, running("web", up_at=NOW), round=2)
-    retired, asked, *_ = reconcile(given, NOW).actions
+def test_ensemble_node_stays_on_its_machine_after_a_partial_update() -> None:
+    facts = make_facts("db:2 web:2", GONE, ELSEWHERE, make_instance("web", up_at=NOW), round=2)
+    retired, bid_request, *_ = reconcile(facts, NOW).actions
     assert (retired.verb, retired.instances) == ("retire", (ELSEWHERE,))
-    assert (asked.names, asked.machines) == (("db",), {NODES["db"]: HERE})
+    assert (bid_request.names, bid_request.machines) == (("db",), {NODES["db"]: HERE})
 
 
 def test_an_ensemble_node_leaves_its_machine_only_when_all_its_successors_are_prepared() -> None:
     def planned(*, prepared: bool) -> list[str]:
-        web = new("web", machine=THERE, prepared=prepared, round=2)
+        web = make_successor("web", machine=THERE, prepared=prepared, round=2)
         before = {name: wanted(name, image="1") for name in ("db", "web")}
         update = UpdateFacts(number=2, previous=1, other=before, round=1, patience_s=600, changed_at=NOW)
-        return actions(
-            facts("db:2 web:2", GONE, ELSEWHERE, running("web", up_at=NOW), web, update=update, round=2)
+        return plan_actions(
+            make_facts(
+                "db:2 web:2", GONE, ELSEWHERE, make_instance("web", up_at=NOW), web, update=update, round=2
+            )
         )
 
     assert (planned(prepared=False), planned(prepared=True)[0]) == ([], "retire shop.web")

@@ -1,4 +1,4 @@
-"""What a lost site had, or one that ended it unasked, is placed anew where that is wanted, and runs nowhere twice."""
+"""Redeployable instances that a provider has lost or stopped are placed again, and never run twice."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, database
 MOMENT = timedelta(seconds=1)
 
 
-def back(deployment: Deployment, there: Provider) -> None:
+def reconnect_site(deployment: Deployment, there: Provider) -> None:
     """Let the lost site be back and have ended what it had: it may bid again, and does."""
     there.status = "Failed"
     asks(deployment)
@@ -48,21 +48,23 @@ def back(deployment: Deployment, there: Provider) -> None:
     bids_in(deployment)
 
 
-def lost(deployment: Deployment) -> None:
+def lose_sites(deployment: Deployment) -> None:
     """Let nothing be heard of its sites for so long that they count as lost."""
     silent_for(LOST_TIMEOUT + MOMENT)
 
 
-def placed(deployment: Deployment) -> list[str]:
+def list_placed(deployment: Deployment) -> list[str]:
     """Return the names of the instances that are not retired."""
     return sorted(deployment.instances.exclude(desired="retire").values_list("name", flat=True))
 
 
-def commit_of(there: Provider) -> dict[str, int]:
+def get_last_commit(there: Provider) -> dict[str, int]:
     """Return the allocations of the last commit, with their earlier attempts."""
     if "Instances" in there.committed:
         return {
-            one["Name"]: one["Attempts"] for one in there.committed["Instances"] if one["Desired"] == "hold"
+            instance["Name"]: instance["Attempts"]
+            for instance in there.committed["Instances"]
+            if instance["Desired"] == "hold"
         }
     return {
         name: there.committed["Attempts"].get(name, 0)
@@ -70,61 +72,59 @@ def commit_of(there: Provider) -> dict[str, int]:
     }
 
 
-def test_a_lost_site_is_said_once_and_what_wants_that_is_placed_anew(here: House, there: Provider) -> None:
+def test_lost_site_is_reported_once_and_its_instance_is_redeployed(here: House, there: Provider) -> None:
     deployment = running(here, there, spec={"failure_recovery": "redeploy"})
     assert silent_for(MOMENT) == []
     Allocation.objects.update(attempt=3)
-    lost(deployment)
-    lost(deployment)
+    lose_sites(deployment)
+    lose_sites(deployment)
     assert deployment.events.filter(kind="recovery", text__contains="silent for").count() == 1
     assert again(deployment).status == states.UPDATING
     part = Part.objects.get(epoch=1)
     assert part.state == Part.State.REVERTING
     request = BidRequest.objects.latest("pk")
     assert (request.round, request.asked) == (2, [])
-    assert not placed(deployment)
-    back(deployment, there)
+    assert not list_placed(deployment)
+    reconnect_site(deployment, there)
     steps(deployment)
     assert again(deployment).status == states.RUNNING
     row = deployment.allocations.get()
     assert (row.node.site, row.round, row.replaces.round) == (there.other.did, 3, 1)
-    assert commit_of(there) == {"one": 3}
+    assert get_last_commit(there) == {"one": 3}
 
 
 @pytest.mark.parametrize("by", ["here", "there"])
-def test_what_ran_on_a_site_that_was_ended_or_has_ended_this_one_is_not_waited_for(
+def test_instances_on_a_lost_site_fail_once_either_side_ends_the_agreement(
     here: House, there: Provider, by: str
 ) -> None:
     deployment = running(here, there)
-    lost(deployment)
+    lose_sites(deployment)
     assert again(deployment).status == states.RUNNING
     if by == "here":
         record_agreement_end(there.other.did)
     else:
         there.refuses["state"] = Refusal("peer_ended", "that site has ended it", status=403)
         asks(deployment)
-    lost(deployment)
+    lose_sites(deployment)
     row = Allocation.objects.get()
     assert (row.status, row.reason) == ("failed", "node_lost")
     assert "has ended" in row.detail
     assert again(deployment).status != states.RUNNING
 
 
-def test_what_is_placed_anew_has_its_own_deadline(here: House, there: Provider) -> None:
+def test_redeployed_instance_gets_a_new_deadline(here: House, there: Provider) -> None:
     deployment = running(here, there, spec={"failure_recovery": "redeploy"})
     now = timezone.now()
     Deployment.objects.update(created_at=now - timedelta(hours=3), deadline_at=now - timedelta(hours=2))
-    lost(deployment)
-    back(deployment, there)
+    lose_sites(deployment)
+    reconnect_site(deployment, there)
     steps(deployment)
     assert datetime.fromisoformat(there.committed["Deadline"]) >= now + timedelta(hours=1)
     assert again(deployment).deadline_at == now - timedelta(hours=2)
 
 
 @whole_only
-def test_what_shares_a_lost_whole_part_with_what_is_placed_anew_goes_with_it(
-    here: House, there: Provider
-) -> None:
+def test_lost_legacy_part_is_redeployed_as_a_whole(here: House, there: Provider) -> None:
     allocations = {name: world.allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
@@ -132,15 +132,15 @@ def test_what_shares_a_lost_whole_part_with_what_is_placed_anew_goes_with_it(
     }
     there.states = {"one": "running", "two": "running"}
     deployment = running(here, there, allocations=allocations, nodes=nodes)
-    lost(deployment)
+    lose_sites(deployment)
     assert again(deployment).status == states.UPDATING
-    assert not placed(deployment)
-    back(deployment, there)
+    assert not list_placed(deployment)
+    reconnect_site(deployment, there)
     steps(deployment)
-    assert commit_of(there).keys() == {"one", "two"}
+    assert get_last_commit(there).keys() == {"one", "two"}
 
 
-def half_moved(here: House, there: Provider) -> Deployment:
+def redeploy_partially(here: House, there: Provider) -> Deployment:
     """Return a deployment of which `one` was placed here, and `two` waits for the lost site that it is pinned to."""
     allocations = {name: world.allocation("service") for name in ("one", "two")}
     nodes = {
@@ -153,7 +153,7 @@ def half_moved(here: House, there: Provider) -> Deployment:
         node=here.node, cpu_centicores=100, ram_bytes=world.GIB, disk_bytes=10 * world.GIB
     )
     Node.objects.update(executors={"process": {"available": True, "detail": "", "hint": ""}})
-    lost(deployment)
+    lose_sites(deployment)
     bids_in(deployment)
     row = deployment.instances.exclude(desired="retire").get()
     assert (row.name, row.node, bool(row.execution_id)) == ("one", here.node, True)
@@ -164,15 +164,15 @@ def half_moved(here: House, there: Provider) -> Deployment:
 
 
 @whole_only
-def test_what_is_pinned_to_a_lost_site_keeps_nobody_else_waiting(here: House, there: Provider) -> None:
-    deployment = half_moved(here, there)
+def test_allocation_pinned_to_a_lost_site_does_not_block_others(here: House, there: Provider) -> None:
+    deployment = redeploy_partially(here, there)
     there.states = {"two": "pending"}
-    back(deployment, there)
+    reconnect_site(deployment, there)
     steps(deployment)
     assert set(there.committed["Nodes"]) == {"m"}
-    # Nobody would place it anew any more: it runs without us from its first answer on.
-    told = [envelope.payload()["LeaseSeconds"] for envelope in there.other.seen[-2:]]
-    assert (there.told[-2:], told) == (["allocate", "state"], [NUMBERS.job_lease_s, 0])
+    # It will not be redeployed, so its lease is lifted after the first response.
+    leases = [envelope.payload()["LeaseSeconds"] for envelope in there.other.seen[-2:]]
+    assert (there.told[-2:], leases) == (["allocate", "state"], [NUMBERS.job_lease_s, 0])
     there.states = {"two": "running"}
     asks(deployment)
     assert again(deployment).status == states.RUNNING
@@ -180,15 +180,15 @@ def test_what_is_pinned_to_a_lost_site_keeps_nobody_else_waiting(here: House, th
 
 @whole_only
 @pytest.mark.parametrize("ended", [False, True])
-def test_what_asks_for_nothing_is_placed_anew_as_long_as_its_next_site_has_not_begun(
+def test_instance_without_redeploy_is_placed_again_if_it_has_not_started(
     here: House, there: Provider, ended: bool
 ) -> None:
     """`ended`: the site is back before it counts as lost, and has ended it for want of a lease."""
-    deployment = half_moved(here, there)
-    back(deployment, there)
+    deployment = redeploy_partially(here, there)
+    reconnect_site(deployment, there)
     there.last = "commit"
     steps(deployment)
-    assert (list(commit_of(there)), Part.objects.get().state) == (["two"], Part.State.ALLOCATING)
+    assert (list(get_last_commit(there)), Part.objects.get().state) == (["two"], Part.State.ALLOCATING)
     if ended:
         there.other.failures, there.last = [], ""
         there.status, there.states = "Failed", {"two": "terminated"}
@@ -196,14 +196,14 @@ def test_what_asks_for_nothing_is_placed_anew_as_long_as_its_next_site_has_not_b
     else:
         silent_for(LOST_TIMEOUT_WHILE_STARTING + MOMENT)
     assert again(deployment).status == states.UPDATING
-    assert placed(deployment) == ["one"]
+    assert list_placed(deployment) == ["one"]
 
 
 @whole_only
-def test_who_is_told_to_begin_has_a_lease_until_it_has_answered(here: House, there: Provider) -> None:
-    deployment = half_moved(here, there)
+def test_site_is_leased_until_it_confirms_the_start(here: House, there: Provider) -> None:
+    deployment = redeploy_partially(here, there)
     there.states, there.last = {"two": "pending"}, "commit"
-    back(deployment, there)
+    reconnect_site(deployment, there)
     steps(deployment)
     assert load_part_lease(Part.objects.get()).seconds == NUMBERS.job_lease_s
     there.other.failures = []
@@ -211,9 +211,7 @@ def test_who_is_told_to_begin_has_a_lease_until_it_has_answered(here: House, the
     assert (again(deployment).status, load_part_lease(Part.objects.get()).seconds) == (states.UPDATING, 0)
 
 
-def test_what_was_ended_before_another_was_lost_is_not_placed_anew_with_it(
-    here: House, there: Provider
-) -> None:
+def test_instance_that_failed_earlier_is_not_redeployed_with_a_lost_one(here: House, there: Provider) -> None:
     allocations = {name: world.allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
@@ -223,43 +221,41 @@ def test_what_was_ended_before_another_was_lost_is_not_placed_anew_with_it(
     deployment = running(here, there, allocations=allocations, nodes=nodes)
     handed_over(deployment, "two")
     Allocation.objects.filter(name="two").update(status="failed", reason=Cause.STOPPED_THERE, leased=False)
-    lost(deployment)
+    lose_sites(deployment)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.UPDATING
-    assert placed(deployment) == ["two"]
+    assert list_placed(deployment) == ["two"]
 
 
-def test_what_a_site_has_ended_before_it_heard_that_all_of_it_runs_is_placed_anew(
-    here: House, there: Provider
-) -> None:
+def test_instance_whose_launch_lease_expired_is_placed_again(here: House, there: Provider) -> None:
     deployment = running(here, there)
     there.status, there.states, there.lapsed = "Failed", {"one": "terminated"}, True
     asks(deployment)
     assert again(deployment).status == states.UPDATING
     there.states, there.lapsed = {"one": "running"}, False
-    back(deployment, there)
+    reconnect_site(deployment, there)
     steps(deployment)
     assert again(deployment).status == states.RUNNING
     assert deployment.allocations.get().round > 1
-    # Its owner's word is another matter.
+    # A stop by the provider's owner is final.
     there.status, there.states = "Failed", {"one": "terminated"}
     asks(deployment)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.FAILED
 
 
-def test_who_dies_between_commit_and_start_is_lost_once_nothing_of_it_can_run(
+def test_site_silent_between_commit_and_start_is_lost_after_the_longer_timeout(
     here: House, there: Provider
 ) -> None:
     deployment = running(here, there, spec={"failure_recovery": "redeploy"})
-    lost(deployment)
-    back(deployment, there)
+    lose_sites(deployment)
+    reconnect_site(deployment, there)
     there.last = "commit"
     steps(deployment)
     part = Part.objects.latest("pk")
     assert (part.state, again(deployment).status) == (Part.State.ALLOCATING, states.UPDATING)
 
-    def silent(seconds: float) -> str:
+    def get_state_after_silence(seconds: float) -> str:
         """Return what has become of it when it was not heard of for so long."""
         heard_at = timezone.now() - timedelta(seconds=seconds)
         Part.objects.filter(pk=part.pk).update(heard_at=heard_at, next_at=heard_at)
@@ -268,19 +264,19 @@ def test_who_dies_between_commit_and_start_is_lost_once_nothing_of_it_can_run(
         steps(deployment)
         return Part.objects.get(pk=part.pk).state
 
-    assert (silent(NUMBERS.part_lost_s + 1), there.told) == (Part.State.ALLOCATING, [])
+    assert (get_state_after_silence(NUMBERS.part_lost_s + 1), there.told) == (Part.State.ALLOCATING, [])
     late_s = 2 * NUMBERS.part_lost_s + NUMBERS.part_ask_timeout_s + 1
     there.status = "Failed"
-    assert (silent(late_s), there.told) == (Part.State.ENDED, ["revert"])
-    assert not placed(deployment)
+    assert (get_state_after_silence(late_s), there.told) == (Part.State.ENDED, ["revert"])
+    assert not list_placed(deployment)
 
 
-def test_who_ends_at_once_what_is_placed_anew_is_not_asked_without_a_pause(
+def test_next_round_is_delayed_if_a_provider_stops_a_redeployed_instance_at_once(
     here: House, there: Provider
 ) -> None:
     deployment = running(here, there, spec={"failure_recovery": "redeploy"})
-    lost(deployment)
-    back(deployment, there)
+    lose_sites(deployment)
+    reconnect_site(deployment, there)
     there.states = {"one": "pending"}
     steps(deployment)
     assert again(deployment).status == states.UPDATING
@@ -288,13 +284,13 @@ def test_who_ends_at_once_what_is_placed_anew_is_not_asked_without_a_pause(
     there.states = {"one": "terminated"}
     reports(there, deployment, there.report(deployment.pk, Status="Failed"))
     deployment_advance(deployment.pk)
-    assert not placed(deployment)
+    assert not list_placed(deployment)
     assert BidRequest.objects.count() == rounds
 
 
-def test_a_lost_site_that_is_heard_of_again_is_lost_no_more(here: House, there: Provider) -> None:
+def test_report_from_a_lost_site_clears_its_lost_mark(here: House, there: Provider) -> None:
     deployment = running(here, there)
-    lost(deployment)
+    lose_sites(deployment)
     assert Part.objects.get().lost_at is not None
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.RUNNING
@@ -304,10 +300,8 @@ def test_a_lost_site_that_is_heard_of_again_is_lost_no_more(here: House, there: 
 
 
 @whole_only
-def test_what_a_provider_ends_unasked_is_placed_anew_once_all_of_it_has_ended_there(
-    here: House, there: Provider
-) -> None:
-    """The allocation's end is told before the job's: that must not fail what is to be placed anew."""
+def test_legacy_part_is_redeployed_only_after_its_job_has_ended(here: House, there: Provider) -> None:
+    """The provider reports the allocation's end before the job's, which must not fail the deployment."""
     deployment = running(here, there, spec={"failure_recovery": "redeploy"})
     there.states = {"one": "terminated"}
     for status, then in (("ShuttingDown", states.RUNNING), ("Failed", states.UPDATING)):
@@ -319,32 +313,34 @@ def test_what_a_provider_ends_unasked_is_placed_anew_once_all_of_it_has_ended_th
     assert deployment.events.filter(text__contains="its machine two is lost").exists()
 
 
-def test_what_has_ended_unasked_is_placed_anew_whoever_speaks_first(here: House, there: Provider) -> None:
-    """The site's end may be heard first as an answer: no report follows then."""
+def test_instance_is_redeployed_if_a_status_poll_reveals_its_end(here: House, there: Provider) -> None:
+    """No report follows if the response to a poll already contains the end."""
     deployment = running(here, there, spec={"failure_recovery": "redeploy"})
     there.status, there.states = "Failed", {"one": "terminated"}
     asks(deployment)
     assert again(deployment).status == states.UPDATING
 
 
-def test_that_a_provider_has_lost_a_machine_is_said_and_that_it_is_back(here: House, there: Provider) -> None:
+def test_timeline_reports_the_loss_and_return_of_a_provider_machine(here: House, there: Provider) -> None:
     deployment = running(here, there)
 
-    def standing(lost: bool) -> str:
+    def report_node_lost(lost: bool) -> str:
         report = there.report(deployment.pk, 1)
         report["Allocations"][0]["node_lost"] = lost
         reports(there, deployment, report)
         return Allocation.objects.select_related("node").get().standing
 
-    assert [standing(True), standing(True), standing(False)] == ["node lost", "node lost", "running"]
+    assert [report_node_lost(True), report_node_lost(True), report_node_lost(False)] == [
+        "node lost",
+        "node lost",
+        "running",
+    ]
     assert again(deployment).status == states.RUNNING
-    told = list(deployment.events.filter(kind="notice").values_list("text", flat=True))
-    assert [("is lost" in text, "is back" in text) for text in told] == [(True, False), (False, True)]
+    notices = list(deployment.events.filter(kind="notice").values_list("text", flat=True))
+    assert [("is lost" in text, "is back" in text) for text in notices] == [(True, False), (False, True)]
 
 
-def test_what_has_completed_stays_unless_something_beside_it_is_placed_anew(
-    here: House, there: Provider
-) -> None:
+def test_completed_task_is_redeployed_only_with_its_ensemble_node(here: House, there: Provider) -> None:
     allocations = {"one": world.allocation(), "two": world.allocation(), "three": world.allocation("service")}
     nodes = {
         "n": {"allocations": ["one", "three"], "failure_recovery": "redeploy"},
@@ -352,17 +348,17 @@ def test_what_has_completed_stays_unless_something_beside_it_is_placed_anew(
     }
     there.states = {"one": "completed", "two": "completed", "three": "running"}
     deployment = running(here, there, allocations=allocations, nodes=nodes)
-    lost(deployment)
+    lose_sites(deployment)
     assert again(deployment).status == states.UPDATING
-    assert placed(deployment) == ["two"]
+    assert list_placed(deployment) == ["two"]
 
 
-def test_what_was_stopped_by_hand_there_is_not_placed_anew(here: House, there: Provider) -> None:
+def test_manually_stopped_remote_instance_is_not_redeployed(here: House, there: Provider) -> None:
     deployment = running(here, there, spec={"failure_recovery": "redeploy"})
     there.odd["shutdown"] = {"OK": True}
     request_allocation_stop(Allocation.objects.get(), actor=here.root.did, name="root")
     there.states, there.status = {"one": "terminated"}, "Completed"
     reports(there, deployment)
-    lost(deployment)
+    lose_sites(deployment)
     assert again(deployment).status == states.COMPLETED
     assert Allocation.objects.get().status == "terminated"

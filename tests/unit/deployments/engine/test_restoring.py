@@ -1,4 +1,4 @@
-"""What a restart of the orchestrator finds unfinished is placed anew, or given up, when it has had its time."""
+"""Deployments that stay stuck after a restart of the orchestrator are placed again or fail after a timeout."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, database
 LIMIT_S = 60.0
 
 
-def limits(monkeypatch: pytest.MonkeyPatch, **changes: Any) -> None:
+def set_limits(monkeypatch: pytest.MonkeyPatch, **changes: Any) -> None:
     for module in (deadlines, observe):
         monkeypatch.setattr(module, "NUMBERS", replace(NUMBERS, **changes))
 
 
-def restarted(here: House, deployment: Deployment, seconds: float) -> None:
+def simulate_restart(here: House, deployment: Deployment, seconds: float) -> None:
     """Let the worker have been started so long ago, when the deployment was where it is."""
     at = timezone.now() - timedelta(seconds=seconds)
     record_node_event(here.node, WORKER_STARTED, "worker started")
@@ -51,17 +51,17 @@ def restarted(here: House, deployment: Deployment, seconds: float) -> None:
     Deployment.objects.filter(pk=deployment.pk).update(updated_at=at - timedelta(seconds=1))
 
 
-def test_what_is_still_committing_is_taken_back_and_placed_anew(here: House, there: Provider) -> None:
+def test_deployment_stuck_in_committing_is_placed_again(here: House, there: Provider) -> None:
     there.last = "commit"
     deployment = submitted(here)
     deadline_at = deployment.deadline_at
     bids_in(deployment)
     steps(deployment)
     assert deployment_advance(deployment.pk) == states.COMMITTING
-    restarted(here, deployment, NUMBERS.restore_committing_s / 2)
+    simulate_restart(here, deployment, NUMBERS.restore_committing_s / 2)
     assert deployment_advance(deployment.pk) == states.COMMITTING
     assert Part.objects.get().state == Part.State.ALLOCATING
-    restarted(here, deployment, NUMBERS.restore_committing_s + 1)
+    simulate_restart(here, deployment, NUMBERS.restore_committing_s + 1)
     assert deployment_advance(deployment.pk) == states.PREPARING
     assert (Part.objects.get().state, BidRequest.objects.count()) == (Part.State.REVERTING, 1)
     there.other.failures, there.last, there.status = [], "", "Failed"
@@ -80,31 +80,31 @@ def test_what_is_still_committing_is_taken_back_and_placed_anew(here: House, the
     )
 
 
-def test_what_all_sites_have_agreed_to_at_last_goes_on(here: House, there: Provider) -> None:
+def test_deployment_continues_if_all_sites_have_confirmed(here: House, there: Provider) -> None:
     there.last = "commit"
     deployment = submitted(here)
     bids_in(deployment)
     steps(deployment)
     Part.objects.update(state=Part.State.ALLOCATED, observed_generation=F("generation"))
-    restarted(here, deployment, NUMBERS.restore_committing_s + 1)
+    simulate_restart(here, deployment, NUMBERS.restore_committing_s + 1)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
 
 
 @pytest.mark.parametrize("limit_s", [0.0, LIMIT_S])
-def test_what_is_still_provisioning_begins_anew_where_that_is_wanted(
+def test_deployment_stuck_in_provisioning_is_placed_again_if_a_timeout_is_set(
     here: House, monkeypatch: pytest.MonkeyPatch, limit_s: float
 ) -> None:
-    limits(monkeypatch, restore_provisioning_s=limit_s)
+    set_limits(monkeypatch, restore_provisioning_s=limit_s)
     take_work(here)
     tree = world.ensemble({name: world.allocation("service") for name in ("one", "two")})
     deployment = world.submit(here.node, here.root, tree)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
-    one = Allocation.objects.get(name="one")
-    world.started(one)
-    restarted(here, deployment, LIMIT_S + 1)
+    instance = Allocation.objects.get(name="one")
+    world.started(instance)
+    simulate_restart(here, deployment, LIMIT_S + 1)
     assert deployment_advance(deployment.pk) == (states.PREPARING if limit_s else states.PROVISIONING)
-    one.refresh_from_db()
-    assert one.stopping is bool(limit_s)
+    instance.refresh_from_db()
+    assert instance.stopping is bool(limit_s)
     if limit_s:
         for row in Allocation.objects.exclude(status="terminated"):
             world.ended(row, "stopped", None)
@@ -113,24 +113,26 @@ def test_what_is_still_provisioning_begins_anew_where_that_is_wanted(
         assert set(deployment.allocations.values_list("status", "desired")) == {("pending", "run")}
 
 
-def test_what_has_failed_by_itself_is_not_tried_again(here: House, monkeypatch: pytest.MonkeyPatch) -> None:
-    limits(monkeypatch, restore_provisioning_s=LIMIT_S)
+def test_failed_deployment_is_not_retried_after_a_restart(
+    here: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    set_limits(monkeypatch, restore_provisioning_s=LIMIT_S)
     take_work(here)
     deployment = world.submit(here.node, here.root, world.ensemble({"one": world.allocation()}))
     deployment_advance(deployment.pk)
     Allocation.objects.update(status="failed", reason="exit_code")
-    restarted(here, deployment, LIMIT_S + 1)
+    simulate_restart(here, deployment, LIMIT_S + 1)
     assert deployment_advance(deployment.pk) == states.FAILED
 
 
 @pytest.mark.parametrize("limit_s", [0.0, LIMIT_S])
-def test_what_runs_elsewhere_and_is_not_heard_of_has_failed_where_that_is_wanted(
+def test_deployment_on_a_silent_site_fails_if_a_timeout_is_set(
     here: House, there: Provider, monkeypatch: pytest.MonkeyPatch, limit_s: float
 ) -> None:
-    limits(monkeypatch, restore_running_s=limit_s)
+    set_limits(monkeypatch, restore_running_s=limit_s)
     deployment = running(here, there)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    restarted(here, deployment, LIMIT_S + 1)
+    simulate_restart(here, deployment, LIMIT_S + 1)
     silent_for(timedelta(seconds=LIMIT_S))  # it was heard of since the start
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert silent_for(timedelta(seconds=2 * LIMIT_S)) == [deployment.pk]
@@ -141,7 +143,7 @@ def test_what_runs_elsewhere_and_is_not_heard_of_has_failed_where_that_is_wanted
     assert there.told == (["revert"] if limit_s else ["state"])
 
 
-def test_what_is_given_up_while_the_rest_runs_is_said_once(here: House, there: Provider) -> None:
+def test_abandoned_site_is_reported_once_while_the_rest_runs(here: House, there: Provider) -> None:
     take_work(here)
     allocations = {name: world.allocation("service") for name in ("one", "two")}
     nodes = {

@@ -1,4 +1,4 @@
-"""What has ended starts again: a whole deployment, or one of its allocations."""
+"""Starting an ended deployment, or one of its allocations, again."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def start(site: Site, pk: str, *names: str, who: Identity | None = None) -> dict
     return invoke(identity=identity, path=path, payload=payload, source="rest", node=site.node).wire()
 
 
-def deployed(site: Site, **kinds: str) -> dict[str, Allocation]:
+def start_allocations(site: Site, **kinds: str) -> dict[str, Allocation]:
     """Return the running allocations of a deployment with a task or service for each name."""
     tree = world.ensemble({name: world.allocation(kind) for name, kind in kinds.items()})
     first = next(iter(kinds))
@@ -44,7 +44,7 @@ def deployed(site: Site, **kinds: str) -> dict[str, Allocation]:
 
 
 def test_a_stopped_service_starts_again_with_its_name_and_ports(site: Site) -> None:
-    web = deployed(site, web="service")["web"]
+    web = start_allocations(site, web="service")["web"]
     deployment = Deployment.objects.get()
     request_deployment_stop(deployment, "enough")
     deployment_advance(deployment.pk)
@@ -65,7 +65,7 @@ def test_a_stopped_service_starts_again_with_its_name_and_ports(site: Site) -> N
 
 
 def test_a_failed_task_runs_again_and_a_completed_one_does_not(site: Site) -> None:
-    rows = deployed(site, good="task", bad="task")
+    rows = start_allocations(site, good="task", bad="task")
     world.ended(rows["good"], "completed")
     world.ended(rows["bad"], "exit_code", 3)
     pk = rows["bad"].deployment_id
@@ -81,8 +81,8 @@ def test_a_failed_task_runs_again_and_a_completed_one_does_not(site: Site) -> No
     assert start(site, pk)["Started"] == ["here.bad", "here.good"]
 
 
-def test_one_of_several_starts_and_the_others_stay_as_they_ended(site: Site) -> None:
-    rows = deployed(site, one="task", two="task")
+def test_starting_one_allocation_leaves_the_others_ended(site: Site) -> None:
+    rows = start_allocations(site, one="task", two="task")
     for row in rows.values():
         world.ended(row, "exit_code", 3)
     pk = rows["one"].deployment_id
@@ -96,7 +96,7 @@ def test_one_of_several_starts_and_the_others_stay_as_they_ended(site: Site) -> 
 
 
 def test_a_stopped_allocation_of_a_running_deployment_starts_again(site: Site) -> None:
-    rows = deployed(site, one="service", two="service")
+    rows = start_allocations(site, one="service", two="service")
     pk = rows["one"].deployment_id
     payload = {"ID": pk, "AllocationName": "one"}
     invoke(
@@ -112,8 +112,8 @@ def test_a_stopped_allocation_of_a_running_deployment_starts_again(site: Site) -
     assert deployment_advance(pk) == states.RUNNING
 
 
-def test_a_node_without_room_says_what_is_missing_and_nothing_changes(site: Site) -> None:
-    web = deployed(site, web="task")["web"]
+def test_start_without_capacity_is_refused_and_changes_nothing(site: Site) -> None:
+    web = start_allocations(site, web="task")["web"]
     world.ended(web, "exit_code", 1)
     assert deployment_advance(web.deployment_id) == states.FAILED
     Onboarding.objects.update(cpu_centicores=10)
@@ -125,7 +125,7 @@ def test_a_node_without_room_says_what_is_missing_and_nothing_changes(site: Site
     assert Allocation.objects.get().status == "failed"
 
 
-def test_what_never_had_a_place_asks_for_bids_again(site: Site) -> None:
+def test_starting_a_never_placed_deployment_requests_bids_again(site: Site) -> None:
     Onboarding.objects.update(cpu_centicores=10)
     pk = world.submit(site.node, site.alice, world.ensemble({"one": world.allocation()})).pk
     assert deployment_advance(pk) == states.FAILED
@@ -135,8 +135,8 @@ def test_what_never_had_a_place_asks_for_bids_again(site: Site) -> None:
     assert deployment_advance(pk) == states.PROVISIONING
 
 
-def test_a_part_of_another_site_and_a_strangers_deployment_do_not_start(site: Site) -> None:
-    web = deployed(site, web="task")["web"]
+def test_start_is_refused_for_other_users_and_for_jobs_of_other_sites(site: Site) -> None:
+    web = start_allocations(site, web="task")["web"]
     world.ended(web, "completed")
     deployment_advance(web.deployment_id)
     with pytest.raises(Refusal) as refused:

@@ -1,4 +1,4 @@
-"""Groups start together or not at all, and conditions hold between machines."""
+"""Replica groups start together or not at all, and dependency conditions apply across machines."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ALICE = {"actor": "", "name": "alice"}
 
 
 @pytest.fixture(autouse=True)
-def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
+def disable_probe(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", None)
 
 
@@ -35,49 +35,49 @@ def group(version: int = 1, **more: Any) -> dict[str, Any]:
     )
 
 
-def submitted(given: dict[str, Any]) -> Deployment:
+def submit(ensemble: dict[str, Any]) -> Deployment:
     first, *_ = (world.make_node() for _ in range(3))
-    row = world.submit(first, world.make_owner(), given)
+    row = world.submit(first, world.make_owner(), ensemble)
     deployment_advance(row.pk)
     return row
 
 
-def running(given: dict[str, Any]) -> Deployment:
-    row = submitted(given)
+def launch(ensemble: dict[str, Any]) -> Deployment:
+    row = submit(ensemble)
     played(row)
     assert row.status == states.RUNNING
     return row
 
 
-def copy(name: str) -> Allocation:
+def get_instance(name: str) -> Allocation:
     return Allocation.objects.filter(name=name).latest("round")
 
 
 def prepare(row: Deployment, *names: str) -> None:
     for name in names:
-        claimed = due(copy(name).pk)
+        claimed = due(get_instance(name).pk)
         assert claimed is not None
         allocation_prepared(claimed)
     deployment_advance(row.pk)
 
 
-def begun() -> set[str]:
+def list_dispatched() -> set[str]:
     rows = Allocation.objects.exclude(execution_id="").exclude(status__in=states.ALLOCATION_TERMINAL)
     return set(rows.values_list("name", flat=True))
 
 
-def runs() -> list[tuple[str, int]]:
+def list_running() -> list[tuple[str, int]]:
     """Return the instances that run, each with the round that placed it."""
     return sorted(Allocation.objects.filter(status="running").values_list("name", "round"))
 
 
-def fails(row: Deployment, name: str, cause: str = "exit_code") -> None:
-    """Let a copy fail, and the pause after that pass."""
-    world.ended(copy(name), cause, 1)
-    waited(row)
+def fail_instance(row: Deployment, name: str, cause: str = "exit_code") -> None:
+    """Fail an instance, and skip the backoff."""
+    world.ended(get_instance(name), cause, 1)
+    skip_pauses(row)
 
 
-def waited(row: Deployment) -> None:
+def skip_pauses(row: Deployment) -> None:
     """Let the pauses after failures and between rounds pass."""
     played(row)
     Allocation.objects.update(ended_at=F("ended_at") - timedelta(seconds=20))
@@ -87,122 +87,124 @@ def waited(row: Deployment) -> None:
     played(row)
 
 
-def variables(name: str) -> list[str]:
-    return list(copy(name).workload.document()["environment"])
+def get_environment(name: str) -> list[str]:
+    return list(get_instance(name).workload.document()["environment"])
 
 
-def test_each_copy_learns_its_rank_the_size_and_the_names() -> None:
-    running(group())
-    assert variables("train-2") == [
+def test_each_replica_gets_its_rank_group_size_and_host_names() -> None:
+    launch(group())
+    assert get_environment("train-2") == [
         "DMS_RANK=1",
         "DMS_GROUP_SIZE=3",
         "DMS_GROUP_FIRST=train-1",
         "DMS_GROUP_HOSTS=train-1,train-2,train-3",
     ]
-    assert len({one.node_id for one in Allocation.objects.all()}) == 3
+    assert len({instance.node_id for instance in Allocation.objects.all()}) == 3
 
 
-def test_no_copy_starts_before_the_last_one_is_prepared() -> None:
-    row = submitted(group())
+def test_no_replica_starts_before_the_last_one_is_prepared() -> None:
+    row = submit(group())
     prepare(row, "train-1", "train-2")
-    assert begun() == set()
+    assert list_dispatched() == set()
     prepare(row, "train-3")
-    assert begun() == {"train-1", "train-2", "train-3"}
+    assert list_dispatched() == {"train-1", "train-2", "train-3"}
 
 
-def test_no_copy_starts_if_one_cannot_be_prepared() -> None:
-    row = submitted(group())
+def test_no_replica_starts_if_one_cannot_be_prepared() -> None:
+    row = submit(group())
     prepare(row, "train-1", "train-2")
-    world.ended(copy("train-3"), "image_missing", None)
+    world.ended(get_instance("train-3"), "image_missing", None)
     played(row)
     assert (row.status, Allocation.objects.filter(started_at__isnull=False).count()) == (states.FAILED, 0)
 
 
-def test_copies_on_one_machine_have_their_names_before_they_are_up() -> None:
-    row = submitted(group(spread=False, type="service"))
+def test_replicas_on_one_machine_have_their_names_before_they_are_up() -> None:
+    row = submit(group(spread=False, type="service"))
     prepare(row, "train-1", "train-2", "train-3")
-    for one in Allocation.objects.all():
-        world.started(one)
-    assert len(load_name_layout(copy("train-1").node_id, row.pk).named) == 3
+    for instance in Allocation.objects.all():
+        world.started(instance)
+    assert len(load_name_layout(get_instance("train-1").node_id, row.pk).named) == 3
 
 
-def test_a_failed_copy_ends_its_group() -> None:
-    row = running(group())
-    fails(row, "train-2")
-    assert (row.status, runs()) == (states.FAILED, [])
+def test_a_failed_replica_ends_its_group() -> None:
+    row = launch(group())
+    fail_instance(row, "train-2")
+    assert (row.status, list_running()) == (states.FAILED, [])
     assert "train-2" in row.reason
 
 
-def test_a_completed_copy_leaves_the_others_running() -> None:
-    row = running(group())
-    world.ended(copy("train-2"), "completed")
+def test_a_completed_replica_leaves_the_others_running() -> None:
+    row = launch(group())
+    world.ended(get_instance("train-2"), "completed")
     played(row)
-    assert (row.status, runs()) == (states.RUNNING, [("train-1", 1), ("train-3", 1)])
+    assert (row.status, list_running()) == (states.RUNNING, [("train-1", 1), ("train-3", 1)])
 
 
-def test_a_retry_runs_the_whole_group_again_also_what_has_completed() -> None:
-    row = running(group(retry=1))
-    world.ended(copy("train-1"), "completed")
-    fails(row, "train-2")
-    assert (row.status, runs()) == (states.RUNNING, [("train-1", 2), ("train-2", 2), ("train-3", 2)])
-    fails(row, "train-3")
-    assert (row.status, runs()) == (states.FAILED, [])
+def test_retry_reruns_the_whole_group_including_completed_replicas() -> None:
+    row = launch(group(retry=1))
+    world.ended(get_instance("train-1"), "completed")
+    fail_instance(row, "train-2")
+    assert (row.status, list_running()) == (states.RUNNING, [("train-1", 2), ("train-2", 2), ("train-3", 2)])
+    fail_instance(row, "train-3")
+    assert (row.status, list_running()) == (states.FAILED, [])
 
 
-def test_a_group_of_services_pauses_and_keeps_its_limit_of_restarts() -> None:
+def test_service_group_respects_backoff_and_restart_limit() -> None:
     restart = {"max": 2, "within": "1h", "backoff": "5s"}
-    row = running(group(type="service", failure_recovery="one_for_one", restart=restart))
-    world.ended(copy("train-1"), "exit_code", 1)
+    row = launch(group(type="service", failure_recovery="one_for_one", restart=restart))
+    world.ended(get_instance("train-1"), "exit_code", 1)
     played(row)
-    assert (row.status, runs(), row.attempt) == (states.UPDATING, [], 1)
-    fails(row, "train-1")
-    fails(row, "train-2")
-    assert {number for _, number in runs()} == {3}
-    fails(row, "train-2")
+    assert (row.status, list_running(), row.attempt) == (states.UPDATING, [], 1)
+    fail_instance(row, "train-1")
+    fail_instance(row, "train-2")
+    assert {number for _, number in list_running()} == {3}
+    fail_instance(row, "train-2")
     assert row.status == states.FAILED
 
 
-def test_a_restart_of_an_engine_costs_the_group_no_retry() -> None:
-    row = running(group())
-    fails(row, "train-3", "engine_restarted")
-    assert [number for _, number in runs()] == [2, 2, 2]
+def test_container_engine_restart_does_not_use_a_group_retry() -> None:
+    row = launch(group())
+    fail_instance(row, "train-3", "engine_restarted")
+    assert [number for _, number in list_running()] == [2, 2, 2]
 
 
-def test_a_restart_of_one_copy_starts_none_before_all_have_ended() -> None:
-    row = running(group())
-    desired_state.request_allocation_restart(copy("train-2"), **ALICE)
-    desired_state.request_allocation_restart(copy("train-3"), **ALICE)  # as after a change of their secret
+def test_restarting_one_replica_stops_all_before_any_starts() -> None:
+    row = launch(group())
+    desired_state.request_allocation_restart(get_instance("train-2"), **ALICE)
+    desired_state.request_allocation_restart(
+        get_instance("train-3"), **ALICE
+    )  # as after a change of their secret
     for name in ("train-1", "train-2"):
-        world.ended(copy(name), "stopped")
+        world.ended(get_instance(name), "stopped")
     deployment_advance(row.pk)
     assert Allocation.objects.count() == 3
     played(row)
-    assert [number for _, number in runs()] == [2, 2, 2]
+    assert [number for _, number in list_running()] == [2, 2, 2]
 
 
-def test_stop_and_start_of_one_copy_hold_for_the_group() -> None:
-    given = group()
-    given["allocations"]["board"] = tree(board=service())["allocations"]["board"]
-    given["nodes"]["here"]["allocations"].append("board")
-    row = running(given)
-    desired_state.request_allocation_stop(copy("train-2"), **ALICE)
+def test_stop_and_start_of_one_replica_apply_to_the_group() -> None:
+    ensemble = group()
+    ensemble["allocations"]["board"] = tree(board=service())["allocations"]["board"]
+    ensemble["nodes"]["here"]["allocations"].append("board")
+    row = launch(ensemble)
+    desired_state.request_allocation_stop(get_instance("train-2"), **ALICE)
     played(row)
-    assert runs() == [("board", 1)]
-    desired_state.request_allocation_start(copy("train-3"), **ALICE)
+    assert list_running() == [("board", 1)]
+    desired_state.request_allocation_start(get_instance("train-3"), **ALICE)
     played(row)
-    assert len(runs()) == 4
+    assert len(list_running()) == 4
 
 
-def test_starting_a_failed_deployment_runs_its_completed_copies_too() -> None:
-    row = running(group())
-    world.ended(copy("train-1"), "completed")
-    fails(row, "train-2")
+def test_starting_a_failed_deployment_runs_its_completed_replicas_too() -> None:
+    row = launch(group())
+    world.ended(get_instance("train-1"), "completed")
+    fail_instance(row, "train-2")
     assert len(desired_state.start_ended_deployment(row.pk, now=timezone.now(), **ALICE)) == 3
 
 
 @pytest.mark.parametrize("canary", [0, 1])
-def test_an_update_ends_all_copies_once_all_successors_are_prepared(canary: int) -> None:
-    row = running(group(type="service"))
+def test_update_stops_all_replicas_once_all_successors_are_prepared(canary: int) -> None:
+    row = launch(group(type="service"))
     changed(row, group(2, type="service"), canary=canary)
     deployment_advance(row.pk)
     prepare(row, "train-1", "train-2")
@@ -215,24 +217,24 @@ def test_an_update_ends_all_copies_once_all_successors_are_prepared(canary: int)
     assert Allocation.objects.filter(round=2, desired="run").count() == 3
 
 
-def test_a_failed_update_brings_the_whole_former_group_back() -> None:
-    row = running(group(type="service"))
+def test_failed_update_rolls_back_the_whole_group() -> None:
+    row = launch(group(type="service"))
     changed(row, group(2, type="service", update={"monitor": "1m"}))
     played(row)
-    fails(row, "train-2")
+    fail_instance(row, "train-2")
     assert set(Allocation.objects.filter(status="running").values_list("version__number", "round")) == {
         (1, 3)
     }
-    assert (row.status, len(runs())) == (states.RUNNING, 3)
+    assert (row.status, len(list_running())) == (states.RUNNING, 3)
 
 
 @pytest.mark.parametrize("size", [1, 2, 4])
-def test_another_size_replaces_all_copies(size: int) -> None:
-    row = running(group(type="service"))
+def test_resizing_a_group_replaces_all_replicas(size: int) -> None:
+    row = launch(group(type="service"))
     scaled = build_scale_change(row, row.owner, {"train": size}).ensemble
     assert all(
-        f"DMS_GROUP_SIZE={size}" in one.workload.document()["environment"]
-        for one in scaled.allocations.values()
+        f"DMS_GROUP_SIZE={size}" in spec.workload.document()["environment"]
+        for spec in scaled.allocations.values()
     )
     changed(row, group(type="service", replicas=size))
     deployment_advance(row.pk)
@@ -240,45 +242,49 @@ def test_another_size_replaces_all_copies(size: int) -> None:
     prepare(row, *scaled.allocations)
     assert Allocation.objects.filter(desired="retire").count() == 3
     played(row)
-    assert (row.status, runs()) == (states.RUNNING, [(name, 2) for name in scaled.allocations])
+    assert (row.status, list_running()) == (states.RUNNING, [(name, 2) for name in scaled.allocations])
 
 
-def test_the_others_follow_a_copy_that_a_version_replaces_alone() -> None:
-    row = running(group(type="service"))
-    given = group(type="service")
-    given["nodes"]["here"]["peer"] = copy("train-1").node.peer_id
-    changed(row, given)
-    waited(row)
-    assert (row.status, len(runs())) == (states.RUNNING, 3)
-    assert 1 not in {number for _, number in runs()}
+def test_updating_one_replica_replaces_the_whole_group() -> None:
+    row = launch(group(type="service"))
+    ensemble = group(type="service")
+    ensemble["nodes"]["here"]["peer"] = get_instance("train-1").node.peer_id
+    changed(row, ensemble)
+    skip_pauses(row)
+    assert (row.status, len(list_running())) == (states.RUNNING, 3)
+    assert 1 not in {number for _, number in list_running()}
 
 
 def shop(condition: str, **first: Any) -> dict[str, Any]:
-    made = tree(
+    document = tree(
         db=service() | first, web=service(wait_for={"db": condition}), proxy=service(depends_on=["web"])
     )
     nodes = {"back": {"allocations": ["db"]}, "front": {"allocations": ["web", "proxy"]}}
-    return made | {"nodes": nodes, "spread": True}
+    return document | {"nodes": nodes, "spread": True}
 
 
 def test_an_allocation_stands_by_until_a_task_on_another_machine_has_completed() -> None:
-    row = submitted(shop("completed", type="task", ready_when="completed"))
+    row = submit(shop("completed", type="task", ready_when="completed"))
     played(row)
-    assert (row.status, begun(), copy("proxy").desired) == (states.PROVISIONING, {"db"}, "standby")
-    world.ended(copy("db"), "completed")
+    assert (row.status, list_dispatched(), get_instance("proxy").desired) == (
+        states.PROVISIONING,
+        {"db"},
+        "standby",
+    )
+    world.ended(get_instance("db"), "completed")
     played(row)
-    assert (row.status, begun()) == (states.RUNNING, {"web", "proxy"})
+    assert (row.status, list_dispatched()) == (states.RUNNING, {"web", "proxy"})
 
 
 def test_an_allocation_never_starts_if_the_task_on_another_machine_fails() -> None:
-    row = submitted(shop("completed", type="task", ready_when="completed"))
+    row = submit(shop("completed", type="task", ready_when="completed"))
     played(row)
-    fails(row, "db")
-    assert (row.status, copy("web").started_at) == (states.FAILED, None)
+    fail_instance(row, "db")
+    assert (row.status, get_instance("web").started_at) == (states.FAILED, None)
 
 
 def test_group_without_retries_starts_again_after_a_gpu_fault() -> None:
-    deployment = running(group())
-    world.ended(copy("train-1"), "gpu_failed", 1)
-    fails(deployment, "train-2")
-    assert runs() == [(f"train-{number}", 2) for number in (1, 2, 3)]
+    deployment = launch(group())
+    world.ended(get_instance("train-1"), "gpu_failed", 1)
+    fail_instance(deployment, "train-2")
+    assert list_running() == [(f"train-{number}", 2) for number in (1, 2, 3)]

@@ -1,4 +1,4 @@
-"""Updates on rows: what each member of `update` and `rollback` means, and what people are told meanwhile."""
+"""The effect of each field of `update` and `rollback`, and the progress that an update reports."""
 
 from __future__ import annotations
 
@@ -44,14 +44,14 @@ class Shop:
 
     def _work(self) -> bool:
         done = False
-        for one in Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL):
-            if one.desired in states.UNWANTED:
-                done = world.ended(one, "stopped")
-            elif one.desired == "standby" and (claimed := due(one.pk)):
+        for instance in Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL):
+            if instance.desired in states.UNWANTED:
+                done = world.ended(instance, "stopped")
+            elif instance.desired == "standby" and (claimed := due(instance.pk)):
                 allocation_prepared(claimed)
                 done = True
-            elif one.execution_id and one.status == "pending" and not one.restart_at:
-                done = world.started(one)
+            elif instance.execution_id and instance.status == "pending" and not instance.restart_at:
+                done = world.started(instance)
         return done
 
     def running(self) -> str:
@@ -94,16 +94,16 @@ class Shop:
 
 
 @pytest.fixture(autouse=True)
-def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
+def disable_probe(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", None)
 
 
-def copies(version: int, rollback: dict[str, Any] | None = None, **update: Any) -> dict[str, Any]:
+def replicated_service(version: int, rollback: dict[str, Any] | None = None, **update: Any) -> dict[str, Any]:
     back = {"rollback": rollback} if rollback else {}
     return service(version, replicas=3, update={"order": "stop-first"} | update, **back)
 
 
-def test_start_first_serves_until_its_successor_is_up_and_the_timeline_tells_each_step() -> None:
+def test_start_first_keeps_serving_until_the_successor_is_up_and_logs_each_step() -> None:
     shop = Shop(web=service())
     shop.apply(web=service(2))
     assert (shop.running(), shop.newest("web").current) == ("web:1 web:2", False)
@@ -118,7 +118,7 @@ def test_start_first_serves_until_its_successor_is_up_and_the_timeline_tells_eac
     ]
 
 
-def test_the_log_of_a_failed_successor_stays_its_own() -> None:
+def test_failed_successor_keeps_a_separate_log() -> None:
     shop = Shop(web=service(failure_recovery="one_for_one"))
     shop.apply(web=service(2))
     shop.ends("web")
@@ -128,7 +128,7 @@ def test_the_log_of_a_failed_successor_stays_its_own() -> None:
     assert shop.row.allocations.get().attempt == failed.attempt + 1
 
 
-def test_stop_first_ends_the_old_one_once_its_successor_is_prepared() -> None:
+def test_stop_first_stops_the_old_instance_once_its_successor_is_prepared() -> None:
     shop = Shop(web=service())
     changed(shop.row, tree(web=service(2, update={"order": "stop-first"})))
     deployment_advance(shop.row.pk)
@@ -143,15 +143,15 @@ def test_stop_first_ends_the_old_one_once_its_successor_is_prepared() -> None:
     ("parallelism", "running"),
     [(1, "web-1:2 web-2:1 web-3:1"), (2, "web-1:2 web-2:2 web-3:1"), (0, "web-1:2 web-2:2 web-3:2")],
 )
-def test_parallelism_is_the_number_of_copies_that_go_at_a_time(parallelism: int, running: str) -> None:
-    shop = Shop(web=copies(1))
-    shop.apply(web=copies(2, parallelism=parallelism))
+def test_parallelism_limits_how_many_replicas_are_replaced_at_once(parallelism: int, running: str) -> None:
+    shop = Shop(web=replicated_service(1))
+    shop.apply(web=replicated_service(2, parallelism=parallelism))
     assert shop.running() == running
 
 
-def test_delay_is_the_pause_between_copies_and_none_follows_the_last() -> None:
-    shop = Shop(web=copies(1))
-    shop.apply(web=copies(2, parallelism=2, delay="30s"))
+def test_delay_applies_between_replicas_but_not_after_the_last() -> None:
+    shop = Shop(web=replicated_service(1))
+    shop.apply(web=replicated_service(2, parallelism=2, delay="30s"))
     shop.up("web-1", "web-2")
     shop.later(20)
     assert shop.waits_for() == ["the end of the delay after here.web-1, here.web-2"]
@@ -161,7 +161,7 @@ def test_delay_is_the_pause_between_copies_and_none_follows_the_last() -> None:
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-def test_monitor_is_the_time_in_which_one_crash_fails_the_update(crashes: bool) -> None:
+def test_crash_within_the_monitor_period_fails_the_update(crashes: bool) -> None:
     shop = Shop(web=service())
     shop.apply(web=service(2, update={"monitor": "60s"}, failure_recovery="one_for_one"))
     shop.up("web")
@@ -175,9 +175,9 @@ def test_monitor_is_the_time_in_which_one_crash_fails_the_update(crashes: bool) 
     assert (shop.running(), shop.state) == (("web:1", "undone") if crashes else ("web:2", "done"))
 
 
-def test_a_failure_goes_back_by_default_and_the_copy_that_is_down_goes_first() -> None:
-    shop = Shop(web=copies(1))
-    shop.apply(web=copies(2))
+def test_failure_rolls_back_by_default_starting_with_the_failed_replica() -> None:
+    shop = Shop(web=replicated_service(1))
+    shop.apply(web=replicated_service(2))
     shop.up("web-1")
     shop.ends("web-2")
     assert shop.running() == "web-1:2 web-2:1 web-3:1"
@@ -187,9 +187,9 @@ def test_a_failure_goes_back_by_default_and_the_copy_that_is_down_goes_first() -
     assert (shop.running(), shop.told()[-1]) == ("web-1:1 web-2:1 web-3:1", "back at version 1")
 
 
-def test_pause_replaces_nothing_more_until_somebody_decides() -> None:
-    shop = Shop(web=copies(1))
-    shop.apply(web=copies(2, failure_action="pause"))
+def test_failure_action_pause_halts_the_update_until_a_user_acts() -> None:
+    shop = Shop(web=replicated_service(1))
+    shop.apply(web=replicated_service(2, failure_action="pause"))
     shop.ends("web-1")
     shop.later(3600)
     assert (shop.running(), shop.state) == ("web-2:1 web-3:1", "halted")
@@ -203,53 +203,53 @@ def test_pause_replaces_nothing_more_until_somebody_decides() -> None:
     ("policy", "state"),
     [({"failure_action": "continue"}, "rolling"), ({"max_failure_ratio": 0.4}, "undoing")],
 )
-def test_continue_tolerates_every_failure_and_a_ratio_only_its_share(
+def test_continue_tolerates_all_failures_and_max_failure_ratio_only_some(
     policy: dict[str, Any], state: str
 ) -> None:
-    shop = Shop(web=copies(1))
-    shop.apply(web=copies(2, **policy))
+    shop = Shop(web=replicated_service(1))
+    shop.apply(web=replicated_service(2, **policy))
     shop.ends("web-1")
     assert (shop.running(), shop.state) == ("web-2:2 web-3:1", "rolling")
     shop.ends("web-2")
     assert shop.state == state
 
 
-def test_the_way_back_follows_rollback() -> None:
+def test_rollback_uses_the_rollback_policy() -> None:
     back = {"parallelism": 0, "order": "start-first"}
-    shop = Shop(web=copies(1, back))
-    shop.apply(web=copies(2, back, parallelism=2))
+    shop = Shop(web=replicated_service(1, back))
+    shop.apply(web=replicated_service(2, back, parallelism=2))
     shop.up("web-1", "web-2")
     shop.wish(cancel_update)
     assert shop.running() == "web-1:1 web-1:2 web-2:1 web-2:2 web-3:1 web-3:2"
 
 
-def test_a_way_back_that_fails_leaves_what_works_and_says_so() -> None:
-    shop = Shop(web=copies(1))
-    shop.apply(web=copies(2, parallelism=0))
+def test_failed_rollback_keeps_working_instances_and_is_reported() -> None:
+    shop = Shop(web=replicated_service(1))
+    shop.apply(web=replicated_service(2, parallelism=0))
     shop.up("web-1", "web-2")
     shop.ends("web-3")
     shop.ends("web-3")
     assert (shop.running(), shop.state, shop.row.status) == ("web-1:2 web-2:2", "undone", states.RUNNING)
     assert "going back has failed, too" in shop.told()[-1] + shop.row.updates.get().reason
-    shop.apply(web=copies(3, parallelism=0))
+    shop.apply(web=replicated_service(3, parallelism=0))
     assert shop.running() == "web-1:3 web-2:3 web-3:3"
 
 
-def test_a_way_back_that_fails_keeps_the_service_that_only_the_remaining_version_has() -> None:
-    shop = Shop(web=copies(1))
-    shop.apply(web=copies(2, parallelism=0), cache=service())
+def test_failed_rollback_keeps_a_service_that_the_new_version_added() -> None:
+    shop = Shop(web=replicated_service(1))
+    shop.apply(web=replicated_service(2, parallelism=0), cache=service())
     shop.up("web-1", "web-2", "cache")
     shop.ends("web-3")
     shop.ends("web-3")
     assert (shop.running(), shop.state) == ("cache:2 web-1:2 web-2:2", "undone")
-    shop.apply(web=copies(3, parallelism=0))
+    shop.apply(web=replicated_service(3, parallelism=0))
     shop.up("web-1", "web-2", "web-3")
     assert shop.running() == "web-1:3 web-2:3 web-3:3"
 
 
 def test_a_canary_waits_for_promote() -> None:
-    shop = Shop(web=copies(1))
-    shop.apply(canary=1, web=copies(2))
+    shop = Shop(web=replicated_service(1))
+    shop.apply(canary=1, web=replicated_service(2))
     shop.up("web-1")
     shop.later(3600)
     assert (shop.running(), shop.waits_for()) == (
@@ -261,7 +261,7 @@ def test_a_canary_waits_for_promote() -> None:
     assert shop.running() == "web-1:2 web-2:2 web-3:1"
 
 
-def test_a_service_waits_for_what_it_depends_on_also_through_one_that_stays() -> None:
+def test_update_waits_for_indirect_dependencies() -> None:
     def version(number: int) -> dict[str, dict[str, Any]]:
         return {
             "db": service(number),
@@ -276,7 +276,7 @@ def test_a_service_waits_for_what_it_depends_on_also_through_one_that_stays() ->
     assert shop.running() == "api:1 db:2 web:1 web:2"
 
 
-def test_a_version_that_only_exits_does_not_replace_a_service() -> None:
+def test_successor_that_exits_with_0_does_not_replace_a_service() -> None:
     shop = Shop(web=service())
     new = service(2)
     new["execution"]["restart_policy"] = "on-failure"
@@ -285,7 +285,7 @@ def test_a_version_that_only_exits_does_not_replace_a_service() -> None:
     assert (shop.running(), shop.state) == ("web:1", "undone")
 
 
-def test_a_version_that_never_gets_ready_goes_back_at_its_deadline() -> None:
+def test_unready_update_rolls_back_at_its_deadline() -> None:
     shop = Shop(web=service())
     shop.apply(web=service(2))
     shop.later(601)
@@ -293,12 +293,12 @@ def test_a_version_that_never_gets_ready_goes_back_at_its_deadline() -> None:
     assert shop.row.updates.get().reason == "not ready within 10 min: here.web had started, but was not up"
 
 
-def test_a_provider_can_count_a_service_without_what_it_depends_on() -> None:
+def test_demand_of_a_service_can_be_computed_without_its_dependencies() -> None:
     ensemble, _ = world.parse_or_refuse(tree(db=service(), web=service(depends_on=["db"])))
     assert len(compute_demand(extract_allocations(ensemble, ["web"])).parts) == 1
 
 
-def test_a_bad_version_that_is_applied_during_the_launch_goes_back() -> None:
+def test_failing_update_during_the_launch_rolls_back() -> None:
     row = world.submit(
         world.make_node(), world.make_owner(), tree(db=service(), web=service(depends_on=["db"]))
     )

@@ -28,9 +28,9 @@ class WithData(Network):
 
     @property
     def shop(self) -> Orchestrated:
-        (one,) = self.home.deployments.values()
-        assert isinstance(one, Orchestrated)
-        return one
+        (deployment,) = self.home.deployments.values()
+        assert isinstance(deployment, Orchestrated)
+        return deployment
 
     def nothing_is_lost(self) -> None:
         volume = self.shop.volume
@@ -58,19 +58,27 @@ class WithData(Network):
         super().stepped(deployment, plan)
         if plan.facts.move:
             self._beside.update(*(action.keys for action in plan.actions if isinstance(action, RunBeside)))
-        called = (
-            one for action in plan.actions if isinstance(action, ActivateStandby) for one in action.instances
+        activated = (
+            instance
+            for action in plan.actions
+            if isinstance(action, ActivateStandby)
+            for instance in action.instances
         )
-        self._afresh |= {one.round for one in called if one.name == "db"}
-        taken = (one for one in plan.expected.primaries.instances if one.round in self._afresh)
-        self._taken_to |= {self.nodes[one.machine.id] for one in taken if one.node == self.shop.volume.node}
+        self._afresh |= {instance.round for instance in activated if instance.name == "db"}
+        taken = (instance for instance in plan.expected.primaries.instances if instance.round in self._afresh)
+        self._taken_to |= {
+            self.nodes[instance.machine.id] for instance in taken if instance.node == self.shop.volume.node
+        }
 
-    def _clash(self, starting: Deployment, new: Instance, other: Deployment, one: Instance) -> bool:
-        if new.name == one.name and max(one, new, key=lambda each: each.round).key in self._beside:
+    def _conflicts(self, starting: Deployment, new: Instance, other: Deployment, running: Instance) -> bool:
+        if (
+            new.name == running.name
+            and max(running, new, key=lambda candidate: candidate.round).key in self._beside
+        ):
             return new.name == "db" or new.hash in self.single
-        return super()._clash(starting, new, other, one)
+        return super()._conflicts(starting, new, other, running)
 
-    def _tie(self, deployment: Deployment, node: str) -> Node | None:
+    def _find_required_machine(self, deployment: Deployment, node: str) -> Node | None:
         facts, shop = deployment.rows, self.shop
         if facts.move and node in facts.move.origins:
             return shop.target
@@ -80,23 +88,31 @@ class WithData(Network):
             self._afresh.add(facts.round)
             return None
         # As in `deployments.storage.volume.homes`: where it is told to start, where it ran, where it is placed.
-        coming = [one for one in facts.primaries.active if one.name == "db"]
+        coming = [instance for instance in facts.primaries.active if instance.name == "db"]
         starting = (
-            one for one in coming if one.phase is Phase.SERVING and one.status is AllocationStatus.PENDING
+            instance
+            for instance in coming
+            if instance.phase is Phase.SERVING and instance.status is AllocationStatus.PENDING
         )
-        homes = [*(self.nodes[one.machine.id] for one in starting), shop.volume.home]
-        return next(filter(None, [*homes, *(self.nodes[one.machine.id] for one in coming)]), None)
+        homes = [*(self.nodes[instance.machine.id] for instance in starting), shop.volume.home]
+        return next(filter(None, [*homes, *(self.nodes[instance.machine.id] for instance in coming)]), None)
 
     def _admits(self, deployment: Deployment, node: Node) -> bool:
         update = deployment.rows.update
         leaving = update.move.origins.values() if update and update.move and not update.back else ()
-        return node is self.shop.target or all(one.id != node.id for one in leaving)
+        return node is self.shop.target or all(origin.id != node.id for origin in leaving)
 
 
 def the_source_goes_only_when_the_target_is_up(step: Step) -> None:
     facts = step.plan.facts
-    done = any(isinstance(one, FinishUpdate) and one.state is UpdateState.DONE for one in step.plan.actions)
+    done = any(
+        isinstance(action, FinishUpdate) and action.state is UpdateState.DONE for action in step.plan.actions
+    )
     for name, origin in facts.move.origins.items() if done and facts.move else ():
-        there = [one for one in step.plan.expected.primaries.instances if one.node == name]
-        assert not any(one.active and one.machine.id == origin.id for one in there), f"{name} has not left"
-        assert all(one.up for one in step.plan.expected.primaries.active if one in there), f"{name} is not up"
+        there = [instance for instance in step.plan.expected.primaries.instances if instance.node == name]
+        assert not any(instance.active and instance.machine.id == origin.id for instance in there), (
+            f"{name} has not left"
+        )
+        assert all(instance.up for instance in step.plan.expected.primaries.active if instance in there), (
+            f"{name} is not up"
+        )

@@ -13,10 +13,10 @@ from deployments.engine.subjects import Instance, MachineFacts
 from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import COMPLETED, STARTED, AllocationSpec, UpdateSpec, VolumeSpec
 
-COPIES = ("api-1", "api-2", "api-3")
+REPLICAS = ("api-1", "api-2", "api-3")
 # The ensemble node of each allocation that a version may have.
 NODES = {"db": "shop", "migrate": "shop", "web": "shop", "mail": "post", "cache": "memory"}
-NODES |= dict.fromkeys(COPIES, "pool")
+NODES |= dict.fromkeys(REPLICAS, "pool")
 DATA = VolumeSpec(type="local", src="data", mount_destination="/data")
 ROUND_S = 0.3
 
@@ -40,7 +40,7 @@ def wanted(
         ready_when=COMPLETED if name == "migrate" else STARTED,
         depends_on=needs.get(name, ()),
         volumes=(DATA,) if name == "db" else (),
-        copy_of="api" if name in COPIES else "",
+        copy_of="api" if name in REPLICAS else "",
         update=policy,
     )
     return DesiredAllocation(
@@ -87,19 +87,21 @@ class Network(World):
         self.add_site("near", 2)
         self.add_site("far", 1, whole=whole)
         self.pins: dict[str, Node] = {}  # by ensemble node
-        self.tight: set[Node] = set()  # these have no room for two versions
+        self.tight: set[Node] = set()  # these have no capacity for two versions
         self.single: set[str] = set()  # the hashes of allocations that never start beside another version
         self.steps: list[Step] = []
         self.overlaps: list[Overlap] = []
 
     def deployments(self) -> Iterator[Deployment]:
         """Yield the deployments and jobs of all sites."""
-        return (one for site in self.sites.values() for one in site.deployments.values())
+        return (deployment for site in self.sites.values() for deployment in site.deployments.values())
 
     def executions(self) -> Iterator[tuple[Node, Deployment, Instance]]:
         """Yield what really runs."""
         for node in self.nodes.values():
-            yield from ((node, one, one.instance(key)) for key, one in node.executions.items())
+            yield from (
+                (node, deployment, deployment.instance(key)) for key, deployment in node.executions.items()
+            )
 
     def bids(
         self,
@@ -119,7 +121,9 @@ class Network(World):
             return ROUND_S, {}
         winners = {}
         for name in deployment.rows.list_ensemble_nodes(tuple(names)):
-            only = self.nodes[homes[name].id] if name in homes else self._tie(deployment, name)
+            only = (
+                self.nodes[homes[name].id] if name in homes else self._find_required_machine(deployment, name)
+            )
             if not (
                 bidders := [node for node in able if only in (None, node) and self._admits(deployment, node)]
             ):
@@ -129,7 +133,7 @@ class Network(World):
             winners[name] = self.chance.choices(bidders, weights)[0]
         return ROUND_S, winners
 
-    def _tie(self, deployment: Deployment, node: str) -> Node | None:
+    def _find_required_machine(self, deployment: Deployment, node: str) -> Node | None:
         """Return the only machine that may bid for an ensemble node."""
         return None if deployment.rows.sought else self.pins.get(node)
 
@@ -141,36 +145,44 @@ class Network(World):
 
     def in_way(self, deployment: Deployment, instance: Instance) -> tuple[str, ...]:
         rows = deployment.rows
-        there = (one for one in rows.live if one.machine.id == instance.machine.id and rows.is_outdated(one))
-        names = {one.name for one in there if one.name == instance.name or one.name not in rows.version}
+        there = (
+            other
+            for other in rows.live
+            if other.machine.id == instance.machine.id and rows.is_outdated(other)
+        )
+        names = {
+            other.name for other in there if other.name == instance.name or other.name not in rows.version
+        }
         return tuple(sorted(names)) if self.nodes[instance.machine.id] in self.tight else ()
 
     def stepped(self, deployment: Deployment, plan: StepPlan) -> None:
-        here = (one for each in self.deployments() for one in each.rows.live if not one.site)
-        prepared = frozenset(one.key for one in here if one.prepared or self._only_commits(one))
+        here = (instance for owner in self.deployments() for instance in owner.rows.live if not instance.site)
+        prepared = frozenset(
+            instance.key for instance in here if instance.prepared or self._only_commits(instance)
+        )
         running = frozenset(key for node in self.nodes.values() for key in node.executions)
         self.steps.append(Step(deployment, plan, self.loop.now, prepared, running))
 
     def started(self, deployment: Deployment, instance: Instance) -> None:
-        for node, other, one in self.executions():
-            if self._clash(deployment, instance, other, one):
+        for node, other, running in self.executions():
+            if self._conflicts(deployment, instance, other, running):
                 # The exception of docs/across.md: a provider has not yet given up a node that it cannot reach.
-                kept = node.works or node.site is self.home or (one.fenced and not one.live)
+                kept = node.works or node.site is self.home or (running.fenced and not running.live)
                 ended = self.home.deployments[other.rows.id].rows.ended
-                self.overlaps.append(Overlap(other, one, deployment, kept, ended))
+                self.overlaps.append(Overlap(other, running, deployment, kept, ended))
 
-    def _clash(self, starting: Deployment, new: Instance, other: Deployment, one: Instance) -> bool:
-        """Say whether `new` must not start while `one` runs."""
+    def _conflicts(self, starting: Deployment, new: Instance, other: Deployment, running: Instance) -> bool:
+        """Return whether `new` must not start beside `running`."""
         if starting.rows.id != other.rows.id:
-            return one.name == new.name
-        if one.machine.id == new.machine.id and one.round < new.round and one.name in new.in_way:
-            return one.hash != getattr(
-                self.home.deployments[other.rows.id].rows.version.get(one.name), "hash", ""
+            return running.name == new.name
+        if running.machine.id == new.machine.id and running.round < new.round and running.name in new.in_way:
+            return running.hash != getattr(
+                self.home.deployments[other.rows.id].rows.version.get(running.name), "hash", ""
             )
         # The former one of two that run side by side may restart.
-        later = max(one, new, key=lambda each: each.round)
-        return one.name == new.name and (one.hash == new.hash or later.hash in self.single)
+        later = max(running, new, key=lambda instance: instance.round)
+        return running.name == new.name and (running.hash == new.hash or later.hash in self.single)
 
-    def _only_commits(self, one: Instance) -> bool:
-        """Say whether an instance is on a site of an earlier release, which prepares nothing but its room."""
-        return self.nodes[one.machine.id].site.whole
+    def _only_commits(self, instance: Instance) -> bool:
+        """Return whether an instance is on a site of an earlier release, which only reserves capacity."""
+        return self.nodes[instance.machine.id].site.whole

@@ -30,74 +30,98 @@ def nothing_runs_twice(network: Network) -> None:
 
 
 def only_a_prepared_successor_stops_what_works(step: Step) -> None:
-    facts = wanted_by(step)
-    successors = [one for one in facts.active if not facts.is_outdated(one)]
-    ready = {one.name for one in successors if one.key in step.prepared or one.desired is Desired.RUN}
-    complete = ready | {one.name for one in facts.current.values() if not (one.active or one.retired)}
-    for one in (one for one in stopped_by(step) if one.current):
-        replaced = facts.is_outdated(one) and (one.name in ready if one.name in facts.version else True)
-        dropped_early = (
-            one.name not in facts.version and not facts.version.keys() - facts.held_back <= complete
+    facts = get_target_facts(step)
+    successors = [instance for instance in facts.active if not facts.is_outdated(instance)]
+    ready = {
+        instance.name
+        for instance in successors
+        if instance.key in step.prepared or instance.desired is Desired.RUN
+    }
+    complete = ready | {
+        instance.name for instance in facts.current.values() if not (instance.active or instance.retired)
+    }
+    for instance in (instance for instance in list_stopped(step) if instance.current):
+        replaced = facts.is_outdated(instance) and (
+            instance.name in ready if instance.name in facts.version else True
         )
-        needed = any(one.name in new.in_way and new.key in step.prepared for new in successors)
-        assert has_cause(step, one) or needed or (replaced and not dropped_early), (
-            f"nothing justifies the stop of {one.key}"
+        dropped_early = (
+            instance.name not in facts.version and not facts.version.keys() - facts.held_back <= complete
+        )
+        needed = any(instance.name in new.in_way and new.key in step.prepared for new in successors)
+        assert has_cause(step, instance) or needed or (replaced and not dropped_early), (
+            f"nothing justifies the stop of {instance.key}"
         )
     if any(isinstance(action, StopPredecessors) for action in step.plan.actions):
-        prepared = {one.name for one in successors if one.key in step.prepared or one.prepared}
+        prepared = {
+            instance.name for instance in successors if instance.key in step.prepared or instance.prepared
+        }
         assert prepared >= facts.version.keys(), "the former version is stopped too early"
 
 
 def a_version_leaves_unchanged_instances_alone(step: Step) -> None:
-    facts, expected = wanted_by(step), step.plan.expected
+    facts, expected = get_target_facts(step), step.plan.expected
     if facts.job is not None:
         return
 
-    def unchanged(one: Instance) -> bool:
+    def unchanged(instance: Instance) -> bool:
         return (
-            one.name in facts.version
-            and facts.version[one.name].hash == one.hash
-            and not facts.is_misplaced(one)
+            instance.name in facts.version
+            and facts.version[instance.name].hash == instance.hash
+            and not facts.is_misplaced(instance)
         )
 
-    for one in filter(unchanged, stopped_by(step)):
-        assert has_cause(step, one) or not one.current, f"{one.key} has not changed, and is stopped"
+    for instance in filter(unchanged, list_stopped(step)):
+        assert has_cause(step, instance) or not instance.current, (
+            f"{instance.key} has not changed, and is stopped"
+        )
     staying = {
-        one.name for one in expected.primaries.instances if unchanged(one) and not (one.retired or one.paused)
+        instance.name
+        for instance in expected.primaries.instances
+        if unchanged(instance) and not (instance.retired or instance.paused)
     }
     for action in step.plan.actions:
         if isinstance(action, PlacementAction) and not action.standby:
             assert not staying.intersection(action.names), f"{action}: one of them has not changed"
 
 
-def trouble_stays_with_its_ensemble_node(step: Step) -> None:
+def failures_affect_only_their_ensemble_node(step: Step) -> None:
     """What is done to an instance would also be done if the other ensemble nodes and their sites did not exist."""
     facts = step.plan.facts
     if facts.launching or (facts.job is not None and facts.job.whole):
         return  # these are all or nothing
     lost = {site for site, part in step.plan.expected.parts.items() if part.lost_at}
     # An update is about the whole deployment.
-    suffering = [
-        one for one in _harmed(step.plan) if not (one.phase in BESIDE or wanted_by(step).is_outdated(one))
+    affected = [
+        instance
+        for instance in _list_deactivated(step.plan)
+        if not (instance.phase in BESIDE or get_target_facts(step).is_outdated(instance))
     ]
-    for node in {one.node for one in suffering if one.site not in lost and not facts.is_on_legacy_site(one)}:
-        own = tuple(one for one in facts.instances if one.node == node)
+    for node in {
+        instance.node
+        for instance in affected
+        if instance.site not in lost and not facts.is_on_legacy_site(instance)
+    }:
+        own = tuple(instance for instance in facts.instances if instance.node == node)
         alone = replace(
             facts,
             instances=own,
-            version={name: one for name, one in facts.version.items() if one.node == node},
-            parts={site: part for site, part in facts.parts.items() if site in {one.site for one in own}},
+            version={name: desired for name, desired in facts.version.items() if desired.node == node},
+            parts={
+                site: part
+                for site, part in facts.parts.items()
+                if site in {instance.site for instance in own}
+            },
             bidding=None,
             update=None,
         )
-        harmed = {one.key for one in suffering if one.node == node}
-        assert harmed <= {one.key for one in _harmed(reconcile(alone, time_of(step)))}, (
-            f"{node} suffers for another"
-        )
+        harmed = {instance.key for instance in affected if instance.node == node}
+        assert harmed <= {
+            instance.key for instance in _list_deactivated(reconcile(alone, get_step_time(step)))
+        }, f"{node} suffers for another"
 
 
 def check_eviction_keeps_files(step):
-    facts = wanted_by(step)
+    facts = get_target_facts(step)
     if facts.launching or facts.update or (facts.job and facts.job.whole):
         return
     retired = {instance.key for instance in step.plan.expected.instances if instance.retired}
@@ -116,14 +140,16 @@ def steps_are_few(steps: list[Step]) -> None:
 
 def the_status_is_true(network: Network, deployment: Orchestrated) -> None:
     facts = deployment.observe()
-    running = {one.key for _, each, one in network.executions() if each.rows.id == facts.id}
-    assert running == {one.key for one in facts.instances if one.status is AllocationStatus.RUNNING}
+    running = {instance.key for _, owner, instance in network.executions() if owner.rows.id == facts.id}
+    assert running == {
+        instance.key for instance in facts.instances if instance.status is AllocationStatus.RUNNING
+    }
     if facts.update is not None:
         assert facts.update.state in (UpdateState.PAUSED, UpdateState.HALTED), "an update does not end"
         assert facts.status is Status.UPDATING
         return
     # The instances of a bad version stay if going back has failed, too.
-    flaws = {network.flaws.get(one.hash) for one in (*facts.version.values(), *facts.live)}
+    flaws = {network.flaws.get(allocation.hash) for allocation in (*facts.version.values(), *facts.live)}
     hopeless = not flaws.isdisjoint((Flaw.NEVER_HEALTHY, Flaw.TOO_LARGE))
     if facts.status is Status.UPDATING and (hopeless or _needs_a_second_part(network, facts)):
         return
@@ -138,71 +164,83 @@ def the_status_is_true(network: Network, deployment: Orchestrated) -> None:
     if facts.status is Status.RUNNING:
         assert facts.desired is Desired.RUN
         assert not facts.missing
-        busy = {one.node for one in facts.active}
-        assert all(one.node in busy for one in facts.instances if can_relocate(one)), (
+        busy = {instance.node for instance in facts.active}
+        assert all(instance.node in busy for instance in facts.instances if can_relocate(instance)), (
             "something lost has not moved"
         )
-        broken = any(one.new and one.hash in network.flaws for one in facts.instances)
-        assert hopeless or running == {one.key for one in facts.active if not (broken and one.new)}
-        assert all(one.current for one in facts.instances if one.key in running)
-        if others := [one.key for one in facts.active if facts.is_outdated(one)]:
+        broken = any(instance.new and instance.hash in network.flaws for instance in facts.instances)
+        assert hopeless or running == {
+            instance.key for instance in facts.active if not (broken and instance.new)
+        }
+        assert all(instance.current for instance in facts.instances if instance.key in running)
+        if others := [instance.key for instance in facts.active if facts.is_outdated(instance)]:
             assert "going back has failed" in facts.reason or broken, f"{others} have another version"
 
 
 def sites_hold_what_is_wanted(network: Network, deployment: Orchestrated) -> None:
     """A ledger has a line for each live instance of its site."""
     facts = deployment.rows
-    for site in (one for one in network.sites.values() if one is not network.home):
+    for site in (site for site in network.sites.values() if site is not network.home):
         job = site.deployments.get(facts.id)
-        held = {one.key for one in job.rows.live} if job else set()
-        assert held == {one.key for one in facts.live if one.site == site.name}
+        held = {instance.key for instance in job.rows.live} if job else set()
+        assert held == {instance.key for instance in facts.live if instance.site == site.name}
         assert held or job is None or job.rows.ended, f"{job} has nothing, and is {job.rows.status}"
         assert held or site.name not in facts.parts or facts.parts[site.name].state is PartState.ENDED
-    assert not any(one.cause == Cause.UNCONFIRMED for one in facts.instances)
+    assert not any(instance.cause == Cause.UNCONFIRMED for instance in facts.instances)
     assert not (facts.ended and facts.live)
 
 
-def the_status_follows_the_arrows(step: Step) -> None:
+def the_status_transitions_are_valid(step: Step) -> None:
     before, after = step.plan.facts.status, step.plan.expected.status
     assert after is before or after in TRANSITIONS[before], f"{step.deployment}: {before} -> {after}"
 
 
-def wanted_by(step: Step) -> DeploymentFacts:
+def get_target_facts(step: Step) -> DeploymentFacts:
     """Return the facts before a step with what it wants: it may go back, or begin a move."""
     facts, expected = step.plan.facts.primaries, step.plan.expected
     return replace(facts, version=expected.version, update=expected.update or facts.update)
 
 
-def time_of(step: Step) -> datetime:
+def get_step_time(step: Step) -> datetime:
     return BEGIN + timedelta(seconds=step.at)
 
 
-def _harmed(plan: StepPlan) -> list[Instance]:
+def _list_deactivated(plan: StepPlan) -> list[Instance]:
     """Return the instances that were to run, and that the plan stops or counts as ended."""
-    left = {one.key for one in plan.expected.active}
-    return [one for one in plan.facts.active if one.desired is Desired.RUN and one.key not in left]
+    left = {instance.key for instance in plan.expected.active}
+    return [
+        instance
+        for instance in plan.facts.active
+        if instance.desired is Desired.RUN and instance.key not in left
+    ]
 
 
-def stopped_by(step: Step) -> list[Instance]:
+def list_stopped(step: Step) -> list[Instance]:
     """Return the instances that really run, and that the plan stops."""
-    live = {one.key for one in step.plan.expected.live}
-    return [one for one in _harmed(step.plan) if one.key in step.running and one.key in live]
+    live = {instance.key for instance in step.plan.expected.live}
+    return [
+        instance
+        for instance in _list_deactivated(step.plan)
+        if instance.key in step.running and instance.key in live
+    ]
 
 
-def has_cause(step: Step, one: Instance) -> bool:
-    """Say whether a named cause other than a successor stops an instance."""
+def has_cause(step: Step, instance: Instance) -> bool:
+    """Return whether a named cause other than a successor stops an instance."""
     facts = step.plan.facts
-    if facts.desired is Desired.STOP or one.machine.reclaimed:
+    if facts.desired is Desired.STOP or instance.machine.reclaimed:
         return True
     if (job := facts.job) is None:
-        return facts.launching or facts.is_on_legacy_site(one)  # these are all or nothing
-    return job.whole or (one.leased and time_of(step) > job.confirmed_at + timedelta(seconds=job.lease_s))
+        return facts.launching or facts.is_on_legacy_site(instance)  # these are all or nothing
+    return job.whole or (
+        instance.leased and get_step_time(step) > job.confirmed_at + timedelta(seconds=job.lease_s)
+    )
 
 
 def _needs_a_second_part(network: Network, facts: DeploymentFacts) -> bool:
-    """Say whether something can only be placed on a site that runs a whole part, and takes no second one."""
-    busy = [one for one in facts.live if one.site and facts.parts[one.site].whole]
-    bound = {one.node for one in busy} | {
+    """Return whether something can only be placed on a site that runs a whole part, and takes no second one."""
+    busy = [instance for instance in facts.live if instance.site and facts.parts[instance.site].whole]
+    bound = {instance.node for instance in busy} | {
         name for name, node in network.pins.items() if busy and node.site.whole
     }
     return not bound.isdisjoint(facts.list_ensemble_nodes(facts.missing))

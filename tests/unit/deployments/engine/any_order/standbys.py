@@ -10,57 +10,75 @@ from deployments.rules.states import Desired, Status
 from tests.unit.deployments.engine.any_order.network import Network, Step
 
 
-def a_standby_never_runs_before_it_is_called_up(step: Step) -> None:
-    for one in step.plan.expected.spares:
-        assert one.desired is not Desired.RUN, f"{one.key} is told to run"
-        assert not one.begun, f"{one.key} has begun"
+def a_standby_never_runs_before_activation(step: Step) -> None:
+    for instance in step.plan.expected.spares:
+        assert instance.desired is not Desired.RUN, f"{instance.key} is told to run"
+        assert not instance.begun, f"{instance.key} has begun"
 
 
-def only_what_has_lost_its_place_is_taken_over(step: Step) -> None:
+def standbys_replace_only_displaced_primaries(step: Step) -> None:
     """A standby has no data, so it takes over nothing that has just failed, or that an update has stopped."""
     facts = step.plan.facts
-    for action in (one for one in step.plan.actions if isinstance(one, ActivateStandby)):
-        there = [one for one in step.plan.expected.instances if one.node == action.instances[0].node]
-        lost = any(one.cause == Cause.NODE_LOST for one in there if not one.spare)
+    for action in (action for action in step.plan.actions if isinstance(action, ActivateStandby)):
+        there = [
+            instance for instance in step.plan.expected.instances if instance.node == action.instances[0].node
+        ]
+        lost = any(instance.cause == Cause.NODE_LOST for instance in there if not instance.spare)
         over = facts.update is None or step.plan.expected.update is None  # it may end in this step
         assert lost or (over and facts.bidding is not None), str(action)
-        assert all(facts.version[one.name].hash == one.hash for one in action.instances) or facts.update
+        assert (
+            all(facts.version[instance.name].hash == instance.hash for instance in action.instances)
+            or facts.update
+        )
 
 
 def a_lost_primary_asks_for_no_bids_while_a_standby_is_ready(step: Step) -> None:
     facts = step.plan.expected
-    for action in (one for one in step.plan.actions if isinstance(one, RequestBids) and not one.standby):
+    for action in (
+        action for action in step.plan.actions if isinstance(action, RequestBids) and not action.standby
+    ):
         for node in set(facts.list_ensemble_nodes(action.names)) - {
-            one.node for one in facts.primaries.active
+            instance.node for instance in facts.primaries.active
         }:
-            before = (one for one in facts.current.values() if one.node == node and one.name in action.names)
-            spares = (one for one in facts.spares if one.node == node and not facts.is_unreachable(one))
-            if facts.update is None and any(one.cause == Cause.NODE_LOST for one in before):
+            before = (
+                instance
+                for instance in facts.current.values()
+                if instance.node == node and instance.name in action.names
+            )
+            spares = (
+                instance
+                for instance in facts.spares
+                if instance.node == node and not facts.is_unreachable(instance)
+            )
+            if facts.update is None and any(instance.cause == Cause.NODE_LOST for instance in before):
                 assert not any(map(facts.is_prepared, spares)), f"the standby of {node} is passed over"
 
 
-def standbys_are_as_many_as_can_be(network: Network, deployment: Orchestrated) -> None:
+def all_needed_standbys_exist(network: Network, deployment: Orchestrated) -> None:
     """At rest, each ensemble node that runs has its standbys: at the wanted version, and each on another machine."""
     facts = deployment.observe()
     if facts.status is not Status.RUNNING or Flaw.NO_IMAGE in _flaws(network, deployment):
         return
     for name, wanted in facts.version.items():
-        spares = [one for one in facts.spares if one.name == name and one.live]
-        primaries = {one.machine.id for one in facts.primaries.active if one.node == wanted.node}
+        spares = [instance for instance in facts.spares if instance.name == name and instance.live]
+        primaries = {
+            instance.machine.id for instance in facts.primaries.active if instance.node == wanted.node
+        }
         if Flaw.TOO_LARGE not in _flaws(network, deployment):
             assert len(spares) == (wanted.standbys if primaries else 0), f"{name} has {len(spares)} standbys"
-        assert len({one.machine.id for one in spares} - primaries) == len(spares)
+        assert len({instance.machine.id for instance in spares} - primaries) == len(spares)
         assert all(
-            one.prepared and one.hash == wanted.hash and not facts.is_on_legacy_site(one) for one in spares
+            instance.prepared and instance.hash == wanted.hash and not facts.is_on_legacy_site(instance)
+            for instance in spares
         )
 
 
 def _flaws(network: Network, deployment: Orchestrated) -> set[Flaw | None]:
-    return {network.flaws.get(one.hash) for one in deployment.rows.version.values()}
+    return {network.flaws.get(desired.hash) for desired in deployment.rows.version.values()}
 
 
 CHECKS = (
-    a_standby_never_runs_before_it_is_called_up,
-    only_what_has_lost_its_place_is_taken_over,
+    a_standby_never_runs_before_activation,
+    standbys_replace_only_displaced_primaries,
     a_lost_primary_asks_for_no_bids_while_a_standby_is_ready,
 )

@@ -20,11 +20,11 @@ from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Onboarding, Peer, Reservation
 from node.outside import OUTSIDE
 from tests.unit.deployments import played_site, world
-from tests.unit.deployments.engine.conftest import foreseen
+from tests.unit.deployments.engine.conftest import check_predicted_facts
 from tests.unit.deployments.remote.test_changing_parts import release
 from tests.unit.deployments.updating import changed, played, service, tree
 
-__all__ = ["foreseen", "release"]
+__all__ = ["check_predicted_facts", "release"]
 pytestmark = pytest.mark.slow
 with_provider = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 

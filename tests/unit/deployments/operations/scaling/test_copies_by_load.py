@@ -25,7 +25,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.operations.sleep.test_sleep import (
     DATA,
     ask,
-    foreseen,
+    check_predicted_facts,
     running,
     site,
     unmeasured,
@@ -34,7 +34,7 @@ from tests.unit.deployments.operations.sleep.test_sleep import (
 from tests.unit.deployments.sleeping import fall_asleep
 from tests.unit.deployments.updating import changed, played, service, tree, worked
 
-__all__ = ["foreseen", "site", "unmeasured"]
+__all__ = ["check_predicted_facts", "site", "unmeasured"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 BY_LOAD = {"max": 4, "requests": 2}
 

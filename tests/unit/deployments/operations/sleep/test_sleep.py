@@ -41,13 +41,13 @@ from node.models import Node, Reservation
 from node.notice.models import Notice
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.engine.conftest import foreseen
+from tests.unit.deployments.engine.conftest import check_predicted_facts
 from tests.unit.deployments.sleeping import fall_asleep, look
 from tests.unit.deployments.test_behaviors import site
 from tests.unit.deployments.updating import changed, played, service, tree, worked
 from workers.tasks.orchestrate import demand
 
-__all__ = ["foreseen", "site"]
+__all__ = ["check_predicted_facts", "site"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DATA = [{"type": "local", "src": "data", "mount_destination": "/data"}]
 
