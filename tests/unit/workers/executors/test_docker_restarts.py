@@ -40,7 +40,7 @@ def test_it_ran_before_the_engine_began(started: float, ended: float, expected: 
         (-9_000, -29, True),
         (-9_000, -31, False),
         (-20, -300, True),
-        (-20, -601, False),
+        (-20, -40_000, True),  # the machine was off for the night
         (-20, -10, True),
         # The machine's start says nothing of what ended after it.
         (-100, -50, False),
