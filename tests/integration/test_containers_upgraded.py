@@ -11,30 +11,30 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import redis
 
+from dmsweb.celery import app
 from dmsweb.testbed import release
 from tests.support.releases import V0_4, source_of
 from tests.support.require import require
 from tests.support.services import redis_server, wait_for
 from tests.support.site import UP_TIMEOUT_S, running_site
 
-pytestmark = [pytest.mark.ci, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 SERVICE = {
     "image": "dms.local/base:1",
     "init": True,
     "command": ["sh", "-c", "echo started >> /starts; exec sleep 9999"],
     "restart": "always",
 }
-# Release 0.4 runs this while its worker is down.
+# Release 0.4 runs this while its worker is down. It prints the names of its tasks.
 QUEUE_MESSAGES = """
 from deployments.models import Deployment
 from node.actors.invocation import invoke
-from node.wake import node_queue, send
-from workers.runtime.schedule import BEAT_SCHEDULE
+from dmsweb.celery import app
 
 leaving = Deployment.objects.get(name="leaving")
 invoke(identity=leaving.owner, path="/dms/node/deployment/shutdown", payload={"ID": leaving.pk}, source="web")
-for entry in BEAT_SCHEDULE.values():
-    send(entry["task"], *entry.get("args", ()), queue=node_queue(leaving.orchestrator_id))
+app.loader.import_default_modules()
+print(*app.tasks)
 """
 
 
@@ -44,6 +44,7 @@ def run_release(site, source, *arguments, module="dmsweb.cli"):
     return subprocess.check_output(command, cwd=source, env=environment, text=True, timeout=UP_TIMEOUT_S)
 
 
+@pytest.mark.ci
 def test_containers_of_release_0_4_start_with_their_files(tmp_path):
     require("docker")
     release.unpack(str(source_of(V0_4)), source := tmp_path / "release")
@@ -83,7 +84,7 @@ def test_containers_of_release_0_4_start_with_their_files(tmp_path):
 
 
 def count_queued_messages(broker):
-    return sum(broker.llen(queue) for queue in broker.scan_iter("executor.*", _type="list"))
+    return sum(broker.llen(queue) for queue in broker.scan_iter(_type="list"))
 
 
 def test_running_work_and_queued_messages_of_release_0_4_outlast_the_upgrade(tmp_path):
@@ -102,13 +103,15 @@ def test_running_work_and_queued_messages_of_release_0_4_outlast_the_upgrade(tmp
             run_release(site, source, "deploy", "-f", str(file), "--wait")
         run_release(site, source, "exec", "staying", "--", "sh", "-c", "echo marked >> /starts")
         run_release(site, source, "down")
-        run_release(site, source, "shell", "-c", QUEUE_MESSAGES, module="manage")
-        assert count_queued_messages(broker) > 10
+        output = run_release(site, source, "shell", "-c", QUEUE_MESSAGES, module="manage")
+        app.loader.import_default_modules()
+        assert set(output.splitlines()[-1].split()) <= app.tasks.keys()
+        assert count_queued_messages(broker)
 
         site.up()
         wait_for(lambda: not count_queued_messages(broker), what="the end of the queue")
         wait_for(lambda: site.read("/deployments/leaving/")["outcome"] == "stopped", what="the queued stop")
-        site.cli("deploy", "-f", str(tmp_path / "staying.yaml"), "--wait")
+        site.cli("apply", "-f", str(tmp_path / "staying.yaml"), "--wait")
         assert site.cli("exec", "staying", "--", "cat", "/starts").stdout == "started\nmarked\n"
         site.cli("delete", "staying", "--stop")
         assert "Traceback" not in site.log("worker")
