@@ -234,4 +234,4 @@ def preferences_get(call: Call, request: OnNode) -> PreferencesResponse:
 )
 def preferences_change(call: Call, request: PreferencesSetRequest) -> PreferencesResponse:
     """Set the preferences of this node. It declines bid requests that do not match them, with a reason."""
-    return _build_preferences_response(preferences_set(call, request.preferences, replace_all=request.whole))
+    return _build_preferences_response(preferences_set(call, request.preferences, whole=request.whole))

@@ -184,19 +184,15 @@ def _list_location_errors(submitted: Mapping[str, str], place: Mapping[str, str]
     return reasons
 
 
-def preferences_set(call: Call, settings: Mapping[str, Any], *, replace_all: bool) -> dict[str, Any]:
-    """Set all preferences (`replace_all`), or only those in `settings`. An empty one is removed."""
+def preferences_set(call: Call, settings: Mapping[str, Any], *, whole: bool) -> dict[str, Any]:
+    """Set all preferences (`whole`), or only those in `settings`. An empty one is removed."""
     settings = {preferences.STORED_AS.get(name, name): value for name, value in settings.items()}
     parsed, reasons = preferences.parse_preferences(settings)
     if reasons:
         raise _build_validation_refusal("invalid_preferences", reasons)
     with transaction.atomic():
         node = Node.objects.select_for_update().get(pk=call.node.pk)
-        kept = (
-            {}
-            if replace_all
-            else {key: value for key, value in node.preferences.items() if key not in settings}
-        )
+        kept = {} if whole else {key: value for key, value in node.preferences.items() if key not in settings}
         after = kept | parsed
         if after != node.preferences:
             Node.objects.filter(pk=node.pk).update(preferences=after)

@@ -158,7 +158,7 @@ def onboard(call: Call, request: OnboardRequest) -> OnboardResponse:
         provisional=request.provisional,
     )
     if request.interruptible is not None:
-        preferences_set(call, {INTERRUPTIBLE: request.interruptible or None}, replace_all=False)
+        preferences_set(call, {INTERRUPTIBLE: request.interruptible or None}, whole=False)
     notes = onboarding.list_gpu_notes(load_hardware_facts(call.node), amount)
     return OnboardResponse(
         success=True, config={"onboarded_resources": amount.document()}, notes=notes or None

@@ -155,14 +155,12 @@ def parse_preferences(settings: Mapping[str, object]) -> tuple[dict[str, Any], l
     return parsed, reasons
 
 
-def compare(
-    settings: Mapping[str, object], facts: WorkRequestFacts, *, include_temporary: bool = True
-) -> list[Reason]:
-    """Return every reason why the node declines a request. Without `include_temporary`: only reasons that waiting
+def compare(settings: Mapping[str, object], facts: WorkRequestFacts, *, passing: bool = True) -> list[Reason]:
+    """Return every reason why the node declines a request. Without `passing`: only reasons that waiting
     cannot remove."""
     reasons: list[Reason] = []
     for name, policy in POLICIES.items():
-        if name in settings and (include_temporary or not policy.passing):
+        if name in settings and (passing or not policy.passing):
             reasons += policy.judge(settings[name], facts)
     return reasons
 

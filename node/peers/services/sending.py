@@ -203,7 +203,7 @@ def invoke_peer(
 
 
 def ask_many(
-    peer_requests: Sequence[PeerRequest], *, timeout_s: float
+    asks: Sequence[PeerRequest], *, timeout_s: float
 ) -> Generator[tuple[PeerRequest, PeerResponse | Refusal], None, None]:
     """Ask all questions at the same time; yield each with its answer, or with a Refusal, as the answers come.
 
@@ -213,7 +213,7 @@ def ask_many(
     """
     ready: list[tuple[PeerRequest, Destination, Envelope]] = []
     refused: list[tuple[PeerRequest, Refusal]] = []
-    for peer_request in peer_requests:
+    for peer_request in asks:
         try:
             to = (
                 build_peer_destination(peer_request.to)

@@ -75,7 +75,7 @@ class OwnerPreferences:
             needed=sum_resource_amounts([self._taken, *requested_node.parts]),
             executors=executors,
         )
-        return (*reasons, *compare(self._node.preferences, facts, include_temporary=not self._empty))
+        return (*reasons, *compare(self._node.preferences, facts, passing=not self._empty))
 
     def take(self, requested_node: RequestedNode) -> None:
         """Count an ensemble node as taken, for the checks that follow."""

@@ -155,9 +155,7 @@ def test_outside_the_hours_waiting_helps_and_elsewhere_not() -> None:
         "preferences.opening_hours",
         "preferences.executors",
     }
-    assert [reason.check for reason in compare(closed, facts(), include_temporary=False)] == [
-        "preferences.executors"
-    ]
+    assert [reason.check for reason in compare(closed, facts(), passing=False)] == ["preferences.executors"]
 
 
 @pytest.mark.parametrize(
