@@ -14,6 +14,7 @@ import json
 import os
 import socket
 import sys
+import traceback
 from collections.abc import Callable
 from typing import IO, Any
 
@@ -34,7 +35,12 @@ def main() -> int:
 
         from dmsweb import celery  # noqa: F401 - every process of a site needs it
 
-        django.setup()
+        try:
+            django.setup()
+        except Exception:  # noqa: BLE001 - the log gets it
+            # The supervisor stops this process once the report is closed, which would cut the traceback off.
+            traceback.print_exc()
+            return 1
         if not os.fork():
             supervisor.close()
             return _prepare_and_report(report)
