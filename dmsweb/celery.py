@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
+from pathlib import Path
 from typing import Any
 
 from celery import Celery
@@ -22,7 +24,11 @@ os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
 # Celery would run Django's checks and ignore what they find. They load every page and form, and a worker serves none.
 os.environ.setdefault("CELERY_SKIP_CHECKS", "1")
 
+# Celery puts the working directory first on the import path, where a user's `deployments.py` would replace a package.
+# It stays as the last entry: `celery -A dmsweb` needs it in a checkout, and Celery would otherwise add it again.
+_import_path = [*sys.path, str(Path.cwd())]
 app = Celery("dmsweb", task_cls="workers.runtime.shutdown:Task")
+sys.path[:] = _import_path
 app.config_from_object("django.conf:settings", namespace="CELERY")
 app.conf.update(
     accept_content=["json"],

@@ -1,0 +1,23 @@
+"""A site starts from any folder, whatever Python files lie there."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.require import ROOT
+
+pytestmark = pytest.mark.slow
+LOAD_WORKER = "from dmsweb.celery import app; app.loader.import_default_modules()"
+
+
+def test_files_in_the_working_directory_replace_no_module(tmp_path):
+    for name in ("deployments", "docker"):
+        (tmp_path / f"{name}.py").write_text(f"raise SystemExit('imported {name}.py')")
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    command = [sys.executable, "-P", "-c", LOAD_WORKER]
+    completed = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert completed.returncode == 0, completed.stderr
