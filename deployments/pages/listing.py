@@ -59,6 +59,8 @@ WAITS_FOR_MACHINE = Q(
 ENDS = (Outcome.STOPPED, Outcome.CANCELLED, Outcome.UNCONFIRMED)
 SHOWN_APART: dict[str, tuple[str, ...]] = {
     Deployment.Status.PREPARING: (QUEUED,),
+    Deployment.Status.RUNNING: (QUEUED,),
+    Deployment.Status.UPDATING: (QUEUED,),
     Deployment.Status.COMPLETED: ENDS,
 }
 # People see one state for these two, so the list counts and filters both as the first.
@@ -219,8 +221,12 @@ def _build_waiting_filter() -> Q:
 
 
 def _build_sleeping_filter() -> Q:
-    # The subquery reads the small index of these, where a plain condition would read every stopped row.
-    return Q(pk__in=Deployment.objects.filter(ASLEEP).order_by().values("pk"), outcome=Outcome.STOPPED)
+    return _build_indexed_filter(ASLEEP) & Q(outcome=Outcome.STOPPED)
+
+
+def _build_indexed_filter(condition: Q) -> Q:
+    # A subquery uses the index of its condition. Beside the list's own conditions, it would read every listed row.
+    return Q(pk__in=Deployment.objects.filter(condition).order_by().values("pk"))
 
 
 def _build_ended_filter() -> Q:
@@ -234,8 +240,10 @@ def count_deployments_by_state(rows: QuerySet[Deployment], arrays: Mapping[str, 
     """
     # An index has the rows in the order of their status. Grouping by anything else would sort all of them.
     ends = {end: Count("status", filter=Q(outcome=end)) for end in ENDS}
+    queued = Q(status=Deployment.Status.PREPARING, queued_at__isnull=False)
+    waiting = Count("pk", filter=queued | _build_indexed_filter(WAITS_FOR_MACHINE))
     lines: Iterable[Any] = (
-        rows.order_by().values("status").annotate(count=Count("*"), **{QUEUED: Count("queued_at")}, **ends)
+        rows.order_by().values("status").annotate(count=Count("*"), **{QUEUED: waiting}, **ends)
     )
     totals = Counter(arrays)
     for line in lines:
@@ -246,10 +254,6 @@ def count_deployments_by_state(rows: QuerySet[Deployment], arrays: Mapping[str, 
         apart = {word: line[word] for word in SHOWN_APART.get(line["status"], ())}
         status = FINDING[0] if line["status"] in FINDING else line["status"]
         totals.update({status: line["count"] - sum(apart.values()), **apart})
-    if totals[Deployment.Status.RUNNING] or totals[Deployment.Status.UPDATING]:
-        waiting = list(rows.filter(WAITS_FOR_MACHINE).order_by().values_list("status", flat=True))
-        totals.subtract(waiting)
-        totals[QUEUED] += len(waiting)
     if totals[Outcome.STOPPED]:
         totals[SLEEPING] = rows.filter(_build_sleeping_filter()).count()
         totals[Outcome.STOPPED] -= totals[SLEEPING]
@@ -275,7 +279,7 @@ def load_deployment_listing(identity: Identity, query: Mapping[str, str]) -> Dep
     array_counts = count_arrays_by_state(arrays)
     totals = count_deployments_by_state(rows, array_counts)
     if status == QUEUED:
-        rows = rows.filter(_build_waiting_filter() | WAITS_FOR_MACHINE)
+        rows = rows.filter(_build_indexed_filter(_build_waiting_filter() | WAITS_FOR_MACHINE))
     elif status == SLEEPING:
         rows = rows.filter(_build_sleeping_filter())
     elif status in ENDS:
