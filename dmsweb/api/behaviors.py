@@ -60,7 +60,7 @@ class BehaviorView(APIView):
         """Name the page; DRF also asks views that have no request."""
         return self.path if hasattr(self, "kwargs") and REGISTRY.get(self.path) else "Behavior"
 
-    def offers(self, request: Request) -> Iterator[ApiForm]:
+    def list_api_forms(self, request: Request) -> Iterator[ApiForm]:
         """Yield the behavior, if the caller holds its capability."""
         entry = REGISTRY.get(self.path)
         if entry is not None and can_invoke(get_caller_identity(request), entry.path):

@@ -46,7 +46,7 @@ class Negotiation(DefaultContentNegotiation):
 
 
 def _list_offers(view: Any, request: Request) -> list[ApiForm]:
-    """Return what a person may send to a view that has `offers`."""
+    """Return what a person may send to a view that has `list_api_forms`."""
     return (
         list(view.list_api_forms(request))
         if hasattr(view, "list_api_forms") and request.user.is_authenticated

@@ -43,7 +43,7 @@ class Nobody:
     def _unreachable(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise Unreachable("connect", "nobody answers in this test", lasting=True)
 
-    carry = handle = publish = gather = seen = _unreachable
+    send_envelope = handle = publish = gather = query_host = _unreachable
 
 
 class Probe(StillProbe):
@@ -108,24 +108,26 @@ def sealed(folder: Path) -> Iterator[None]:
         raise OSError("this test has no outside")
 
     with pytest.MonkeyPatch.context() as patch:
-        ports = {
-            node_outside: node_outside.ExternalInterfaces(
+        fakes = (
+            node_outside.ExternalInterfaces(
                 probe=Probe(),
                 transports=dict.fromkeys(node_outside.OUTSIDE.transports, Nobody()),
                 network=Nobody(),
                 repository_open=lambda location: "0" * 64,
             ),
-            work_outside: work_outside.WorkerInterfaces(
+            work_outside.WorkerInterfaces(
                 logs=Logs(),
                 terminals=Files(),
                 container_name=work_outside.WORKER_INTERFACES.container_name,
                 files=lambda did: BundleStore.for_owner(folder, did),
                 repository=_no_repository,
             ),
-        }
-        for module, replaced in ports.items():
-            for name, value in vars(replaced).items():
-                patch.setattr(module.OUTSIDE, name, value)
+        )
+        for interfaces, fake in zip(
+            (node_outside.OUTSIDE, work_outside.WORKER_INTERFACES), fakes, strict=True
+        ):
+            for name, value in vars(fake).items():
+                patch.setattr(interfaces, name, value)
         # It would start the threads that send log lines and traces.
         patch.setattr(logging_settings, "apply_logger_config", lambda config: None)
         # The thread of a download records its end, and would wait for the transaction of the test.

@@ -158,7 +158,7 @@ def test_a_service_with_a_web_page_has_open_and_its_address(people, monkeypatch)
     row = running(people)
     assert primary(people, row) == []
     ports = {row.allocations.get().pk: [80, 81]}
-    monkeypatch.setattr("deployments.pages.detail.PROBES.http_ports", lambda rows, asleep: ports)
+    monkeypatch.setattr("deployments.pages.detail.PROBES.list_http_ports", lambda rows, asleep: ports)
     assert (primary(people, row), primary(people, row, "settings/")) == (["Open"], ["Share it"])
     page = people.client("bob").get(f"/deployments/{row.pk}/", headers={"Host": "localhost"})
     assert b'data-copy="http://shop.localhost/"' in page.content
