@@ -33,7 +33,12 @@ from node.notice.rules.outbound import (
     OutboundNotice,
     compute_delivery_backoff_s,
 )
-from node.notice.selectors import format_notices_group, list_allowed_notice_kinds, list_deliveries
+from node.notice.selectors import (
+    format_notices_group,
+    list_allowed_notice_kinds,
+    list_deliveries,
+    list_notices,
+)
 from node.notice.services import SWEEP
 from node.outside import OUTSIDE
 from node.pages.live import publish_live_update
@@ -106,8 +111,12 @@ def deliver_next_notice(channel_pk: int, send: Sender) -> bool:
 
 
 def _require_allowed_target(row: Delivery, now: datetime) -> DeliveryTarget:
-    kinds = list_allowed_notice_kinds(row.channel.owner)
-    if row.channel.owner.is_disabled or not (row.notice.kind in kinds if row.notice else kinds):
+    person = row.channel.owner
+    if row.notice_id is None:
+        is_allowed = bool(list_allowed_notice_kinds(person))
+    else:
+        is_allowed = list_notices(person).filter(pk=row.notice_id).exists()
+    if person.is_disabled or not is_allowed:
         raise Refusal("not_authorized", "your right to this notice has ended", status=403)
     return resolve_delivery_target(row.channel, now)
 

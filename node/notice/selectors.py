@@ -12,6 +12,11 @@ from capabilities.token.rules.chains import implies
 from node.notice.models import Delivery, Notice
 from node.notice.rules.kinds import NOTICE_KIND_INFO, OPERATOR_CAPABILITY, RECIPIENT_CAPABILITY, Kind
 
+# Owners of waiting work get these kinds, too. Their notices lead to that work, and the operators' to the machine.
+OFFLINE_ALARM = Q(kind__in=(Kind.NODE_LOST, Kind.SITE_LOST, Kind.BACK_ONLINE)) & ~Q(
+    path__startswith="/deployments/"
+)
+
 
 def list_operators() -> list[Identity]:
     """Return the people with an open account who look after the machines."""
@@ -36,12 +41,15 @@ def list_allowed_notice_kinds(person: Identity) -> list[Kind]:
 
 def list_notices(person: Identity) -> QuerySet[Notice]:
     """Return the person's notices, newest first. A former operator no longer sees those about the site."""
-    return Notice.objects.filter(to=person, kind__in=list_allowed_notice_kinds(person))
+    kinds = list_allowed_notice_kinds(person)
+    notices = Notice.objects.filter(to=person, kind__in=kinds)
+    is_operator = any(NOTICE_KIND_INFO[kind].operators for kind in kinds)
+    return notices if is_operator else notices.exclude(OFFLINE_ALARM)
 
 
 def list_deliveries(person: Identity) -> QuerySet[Delivery]:
     """Return the deliveries of these notices and the person's tests, newest first."""
-    seen = Q(notice=None) | Q(notice__kind__in=list_allowed_notice_kinds(person))
+    seen = Q(notice=None) | Q(notice__in=list_notices(person))
     return Delivery.objects.filter(seen, channel__owner=person).select_related("channel", "notice")
 
 

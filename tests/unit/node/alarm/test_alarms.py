@@ -79,7 +79,7 @@ def test_a_silent_site_is_lost_if_it_matters_here(
     with reachable(there.other):
         known(here, there) if agreed else upsert_peer(there.other.record(), Peer.Via.HELLO)
         peer = Peer.objects.get()
-        for _ in range(2):
+        for returned in ([], [f"{peer} is back"]):
             there.other.failures = []
             peers.greet_back(peer.pk)
             monitor.troubles()
@@ -88,7 +88,7 @@ def test_a_silent_site_is_lost_if_it_matters_here(
             for _ in range(2):
                 later = timezone.now() + timedelta(minutes=silent_min)
                 alarms.notify_lost_sites(later, with_lost_work=[peer.did] * has_work)
-            assert told(here) == [f"The site {peer} is lost"] * lost
+            assert told(here) == [*returned, f"The site {peer} is lost"] * lost
 
 
 def test_a_disk_that_swings_around_the_mark_is_one_notice(

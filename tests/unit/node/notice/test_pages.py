@@ -70,7 +70,7 @@ def test_a_kind_that_the_bell_does_not_take_is_listed_without_being_counted(peop
     tell(people)
     assert count(bob) == "" and "web has failed" in bob.get("/notices/").text
     taken = {one["Name"]: len(one["Kinds"]) for one in ask(people, "bob", "channel/list")["Channels"]}
-    assert taken == {"bell": 1, "mail": 0, "ci": 9}
+    assert taken == {"bell": 1, "mail": 0, "ci": 12}
 
 
 def test_the_page_adds_tests_and_removes_a_webhook(people, hooks):

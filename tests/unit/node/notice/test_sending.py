@@ -22,7 +22,7 @@ from dmsweb.setup.certificate import ensure_certificate
 from node.models import Channel, Delivery, Notice
 from node.notice.deliveries import deliver_next_notice, route_new_notices
 from node.notice.rules.kinds import Kind
-from node.notice.services import notify_operators
+from node.notice.services import notify_operators, notify_person
 from node.workers.stopping import Interrupted
 from tests.support.receivers import HOST, Webhooks
 from tests.unit.node.notice.conftest import ask, tell, work
@@ -213,6 +213,12 @@ def test_a_closed_account_gets_nothing_more(people, hooks, secret):
     tell(people, key="db")
     work()
     assert hooks.got == [] and [one.state for one in Delivery.objects.all()] == ["failed"]
+
+
+def test_owner_of_waiting_work_hears_of_its_machine_without_being_an_operator(people, hooks, secret):
+    notify_person(people.bob.identity, Kind.NODE_LOST, key="n", title="offline", path="/deployments/")
+    work()
+    assert len(hooks.got) == ask(people, "bob", "list")["Total"] == 1
 
 
 def test_a_former_operator_gets_and_sees_nothing_about_the_site(people, hooks, secret):
