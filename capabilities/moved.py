@@ -71,7 +71,7 @@ MOVED: Final = {
     "dmsweb.accounts.oidc": "dmsweb.accounts.openid.adapter",
     "dmsweb.accounts.oidc_claims": "dmsweb.accounts.openid.rules.claims",
     "dmsweb.accounts.tokens": "dmsweb.accounts.token.services",
-    "dmsweb.cli.client": "dmsweb.cli.common.client",
+    "dmsweb.cli.client": "dmsweb.client.transport",
     "dmsweb.joined_machine": "dmsweb.setup.worker_node",
     "dmsweb.pages.security": "dmsweb.middleware",
     "dmsweb.pages.terminal": "dmsweb.sockets.terminal",

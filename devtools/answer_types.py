@@ -12,7 +12,7 @@ from pydantic.json_schema import JsonSchemaValue
 from dmsweb.pages.api_reference import DOCUMENT
 from node.actors.rules import impact
 
-STUB: Final = settings.BASE_DIR / "dmsweb" / "cli" / "common" / "answers.pyi"
+STUB: Final = settings.BASE_DIR / "dmsweb" / "client" / "answers.pyi"
 PREFIX: Final = "/api/v1"
 PLAIN: Final = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
 HEAD: Final = """\

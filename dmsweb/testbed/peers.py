@@ -13,8 +13,8 @@ from typing import Any
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.client import Client
 from dmsweb.cli.node.hosts import wait_for_leader
+from dmsweb.client.transport import Transport
 from dmsweb.home import Home
 from dmsweb.testbed import site as machine
 from dmsweb.testbed.rules.plan import MachineLayout
@@ -117,5 +117,5 @@ def onboard(site: MachineLayout, host: MachineLayout | None = None) -> None:
         time.sleep(POLL_S)
 
 
-def _connect(site: MachineLayout) -> Client:
-    return Client.connect(Home(site.home))
+def _connect(site: MachineLayout) -> Transport:
+    return Transport.connect(Home(site.home))

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.cli.common.saved_login import SavedLogin
+from dmsweb.client.saved_login import SavedLogin
 from dmsweb.home import Home
 from tests.e2e.working import column, deploy, ensemble, reached, shut_down
 from tests.support.programs import image

@@ -17,7 +17,7 @@ from typing import Any
 import docker
 from docker.errors import DockerException
 
-from dmsweb.cli.common.client import Client
+from dmsweb.client.transport import Transport
 from dmsweb.home import Home
 from tests.support import forked
 from tests.support.migrated import tables_give
@@ -76,13 +76,13 @@ class Site:
 
     def ask(self, behavior: str, **payload: Any) -> Any:
         """Invoke a behavior. What waits should use this or `read`: a command costs ten times as much."""
-        client = Client.connect(Home(self.home))
+        client = Transport.connect(Home(self.home))
         with client.http:
             return client.call(behavior, payload)
 
     def read(self, path: str, **params: Any) -> Any:
         """Read a resource below /api/v1."""
-        client = Client.connect(Home(self.home))
+        client = Transport.connect(Home(self.home))
         with client.http:
             return client.get(path, **params)
 

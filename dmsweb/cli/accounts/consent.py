@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import click
 
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.client import answers
 
 own_machines_option = click.option(
     "--own-machines", is_flag=True, help="Use only the machines of this site, and none of another owner."

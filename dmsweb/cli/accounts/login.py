@@ -13,9 +13,9 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.client import Client
-from dmsweb.cli.common.saved_login import SavedLogin
 from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.client.saved_login import SavedLogin
+from dmsweb.client.transport import Transport
 
 POLL_S = 1.0
 KEY_LENGTH = 15  # the first characters of an API token name it
@@ -29,7 +29,7 @@ KEY_LENGTH = 15  # the first characters of an API token name it
 def login(session: Session, address: str, browser: bool) -> None:
     """Get an API token, which a person confirms on a page of the site, and save it in the home."""
     url = address if "://" in address else f"https://{address}"
-    client = Client.connect(session.home, url, "none")
+    client = Transport.connect(session.home, url, "none")
     secret = secrets.token_urlsafe(32)
     challenge = hashlib.sha256(secret.encode()).hexdigest()
     pending_login = client.send(
@@ -44,7 +44,7 @@ def login(session: Session, address: str, browser: bool) -> None:
             raise Refusal("timed_out", "nobody has confirmed the login", hint=f"run {DMS} login again")
         time.sleep(POLL_S)
     SavedLogin(client.url, token).save(session.home)
-    name = Client.connect(session.home, client.url, token).get("/me/")["name"]
+    name = Transport.connect(session.home, client.url, token).get("/me/")["name"]
     session.show(
         {"url": client.url, "name": name}, f"logged in to {client.url} as {name}; {DMS} logout ends it"
     )
@@ -59,7 +59,7 @@ def logout(session: Session) -> None:
         return
     warning = ""
     try:
-        client = Client.connect(session.home, saved.url, saved.token)
+        client = Transport.connect(session.home, saved.url, saved.token)
         client.call("/dms/token/revoke", {"Key": saved.token[:KEY_LENGTH]})
     except Refusal as refusal:
         warning = f"; its API token could not be revoked ({refusal.detail}), so revoke it on the site's page API tokens"

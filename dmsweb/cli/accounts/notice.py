@@ -10,10 +10,10 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.client import answers
 from node.notice.rules.addresses import ADDRESS_MAX
 from node.notice.rules.kinds import Kind
 

@@ -18,11 +18,11 @@ import click
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.impact import run_confirmed
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.remaining_access import print_remaining_access
 from dmsweb.cli.common.session import Session, cli_command, create_command_group, require_linux
+from dmsweb.client import answers
 from dmsweb.launch.processes.members import list_site_urls
 
 ADMIN = "admin"

@@ -18,11 +18,11 @@ from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs import frames
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.common.retry import retry_while_unreachable
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client import answers
+from dmsweb.client.retry import retry_while_unreachable
 
 RECORD: Final = "task.json"
 # The folders of earlier tries move here: people may have put files of their own into them.

@@ -22,7 +22,6 @@ from dmsweb.cli.array.queries import (
     fetch_array_tasks,
     format_array_progress,
 )
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import (
     EXIT_DONE,
     EXIT_FAILED,
@@ -34,6 +33,7 @@ from dmsweb.cli.common.progress import ERASE, LOG_EVERY_S
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.waiting import sleep_before_next_poll
 from dmsweb.cli.run.watch import EXIT_INTERRUPTED
+from dmsweb.client import answers
 
 ENDED: Final = ("done", "failed", "cancelled")
 UNENDED: Final = ("waiting", "queued", "running")

@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from deployments.operations.array.rules.progress import format_task_counts
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.listing import format_age
 from dmsweb.cli.common.output import Table, build_table
-from dmsweb.cli.common.retry import retry_while_unreachable
 from dmsweb.cli.common.session import Session
+from dmsweb.client import answers
+from dmsweb.client.retry import retry_while_unreachable
 
 LIST: Final = "/dms/node/deployment/list/arrays"
 INFO: Final = "/dms/node/deployment/info/array"

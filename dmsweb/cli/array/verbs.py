@@ -20,13 +20,13 @@ from dmsweb.cli.array.queries import (
     fetch_array_tasks,
     format_array_progress,
 )
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.command_line import invoke_command
 from dmsweb.cli.common.gpu_option import GpuShorthand
 from dmsweb.cli.common.options import FiniteNumber, Seconds, Size
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.client import answers
 
 # Each deployment of a task leaves a tombstone, and there may be 100,000.
 DELETE_S = 600.0

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dmsweb.cli.common import answers
 from dmsweb.cli.deployment.show import format_reason_sentence
+from dmsweb.client import answers
 
 SIGNS = {"stays": "=", "changes": "~", "comes": "+", "goes": "-"}
 REASONS_SHOWN = 10

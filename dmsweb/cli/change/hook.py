@@ -5,10 +5,10 @@ from __future__ import annotations
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
+from dmsweb.client import answers
 from node.pages.rules.states import get_state_label
 
 hook = create_command_group(

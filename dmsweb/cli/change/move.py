@@ -12,12 +12,12 @@ from capabilities.rules.product import DMS
 from deployments.rules.states import UPDATE_ENDED, UpdateState
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
 from dmsweb.cli.change.updates import print_failed_instance_log
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
 from dmsweb.cli.deployment.waiting import EventPrinter, fetch_event_count, sleep_before_next_poll
+from dmsweb.client import answers
 from node.machine.rules.quantities import format_byte_size
 
 MOVE: Final = "/dms/node/deployment/move"

@@ -15,7 +15,6 @@ from capabilities.rules.refusal import Refusal
 from deployments.rules.states import ROLLBACK_STATES, UPDATE_ENDED, Status, UpdateState
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
 from dmsweb.cli.change.differences import format_change_plan
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds, confirm
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output
 from dmsweb.cli.common.session import Session
@@ -27,6 +26,7 @@ from dmsweb.cli.deployment.waiting import (
     sleep_before_next_poll,
     wait_and_report_outcome,
 )
+from dmsweb.client import answers
 
 UPDATE: Final = "/dms/node/deployment/update"
 LEAVING_S = 30.0

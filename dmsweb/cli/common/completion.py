@@ -5,8 +5,8 @@ from __future__ import annotations
 import click
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session, apply_global_options, use_saved_login
+from dmsweb.client import answers
 
 TIMEOUT_S = 1.5
 MAX_COMPLETIONS = 100

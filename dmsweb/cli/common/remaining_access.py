@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output
+from dmsweb.client import answers
 
 PATHS_SHOWN = 5
 

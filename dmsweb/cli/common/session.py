@@ -28,15 +28,15 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import Frame
 from deployments.access.open.rules import WAKING
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.impact import run_confirmed
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.common.saved_login import SavedLogin
+from dmsweb.client import answers
+from dmsweb.client.saved_login import SavedLogin
 from dmsweb.home import Home
 from node.actors.rules.impact import FIELD
 
 if TYPE_CHECKING:
-    from dmsweb.cli.common.client import Client
+    from dmsweb.client.transport import Transport
 
 UTF8 = codecs.getincrementaldecoder("utf-8")
 # These verbs change the machine, not only the site.
@@ -61,16 +61,16 @@ class Session:
     project: Callable[[], str] | None = None
     # --yes: nobody is asked before a command that affects waiting work.
     yes: bool = False
-    _client: Client | None = None
+    _client: Transport | None = None
     _decoders: dict[str, codecs.IncrementalDecoder] = field(default_factory=dict)
 
     @property
-    def client(self) -> Client:
+    def client(self) -> Transport:
         """The connection to the site, opened at its first use."""
         if self._client is None:
-            from dmsweb.cli.common.client import Client
+            from dmsweb.client.transport import Transport
 
-            self._client = Client.connect(self.home, self.url, self.token)
+            self._client = Transport.connect(self.home, self.url, self.token)
         return self._client
 
     @answers.of_call
@@ -142,7 +142,7 @@ class Session:
             render(self.output)
 
     def log(self, path: str, **params: Any) -> Iterator[Frame]:
-        """Yield the frames of a log below /api/v1, as `Client.log` does."""
+        """Yield the frames of a log below /api/v1, as `Transport.log` does."""
         return self.client.log(path, **params)
 
     def print_log_notice(self, name: str, text: bytes) -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import click
 
 from deployments.billing.cost.rules.lines import format_money_amounts
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.client import answers
 
 budget = create_command_group(
     "budget", help="Show or limit what people and teams spend on other sites each month."

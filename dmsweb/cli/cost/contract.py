@@ -22,12 +22,12 @@ from deployments.billing.cost.rules.terms import (
     PaymentPeriod,
     TimeUnit,
 )
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
 from dmsweb.cli.common.options import Command, Seconds
 from dmsweb.cli.common.output import Output, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import TEXT_FILE, read_text
+from dmsweb.client import answers
 from node.pages.rules.formats import format_time_span
 
 FILE_MAX_BYTES: Final = 1 << 20

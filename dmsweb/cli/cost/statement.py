@@ -25,11 +25,11 @@ from deployments.billing.cost.rules.lines import (
 )
 from deployments.billing.cost.rules.signed_documents import Deed
 from deployments.billing.cost.rules.statement import SignedStatement
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import TEXT_FILE, read_text
+from dmsweb.client import answers
 from node.pages.rules.spreadsheets import format_csv
 from node.pages.rules.states import STATES
 

@@ -13,7 +13,6 @@ from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL, Desired
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
 from dmsweb.cli.change.versions import cancel_update_if_active
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.completion import complete_deployment_names, deployments_argument
 from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
@@ -34,6 +33,7 @@ from dmsweb.cli.deployment.services import (
     resolve_replica_names,
 )
 from dmsweb.cli.deployment.waiting import fetch_event_count, sleep_before_next_poll, wait_and_report_outcome
+from dmsweb.client import answers
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import ACTIONS, get_state_label
 

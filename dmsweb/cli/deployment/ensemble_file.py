@@ -13,7 +13,6 @@ from deployments.spec.ensemble.problems import Problem, ProblemReport, SourcePos
 from deployments.spec.ensemble.text.placeholders import build_placeholder_sources, resolve_placeholders
 from deployments.spec.ensemble.text.source import decode_source, read_source_file, read_stream
 from deployments.spec.formats.answers import Doubt
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.build_contexts import (
     make_context_checker,
@@ -21,6 +20,7 @@ from dmsweb.cli.files.build_contexts import (
     substitute_context_digests,
 )
 from dmsweb.cli.files.uploads import Uploads
+from dmsweb.client import answers
 
 
 def parse_ensemble_file(file: str, content: bytes | None = None) -> EnsembleParseResult:

@@ -12,7 +12,6 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
@@ -22,6 +21,7 @@ from dmsweb.cli.deployment.show import format_reason_sentence, print_placement_w
 from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text, source_options
 from dmsweb.cli.files.uploads import Uploads
 from dmsweb.cli.node.machine import STORED, build_resources_table
+from dmsweb.client import answers
 
 
 @cli_command(

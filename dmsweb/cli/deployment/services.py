@@ -9,7 +9,6 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.listing import WIDTH, format_age
 from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
@@ -28,6 +27,7 @@ from dmsweb.cli.deployment.show import (
     format_port_mappings,
     format_round_suffix,
 )
+from dmsweb.client import answers
 from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
 from node.pages.rules.states import get_state_label
 

@@ -10,10 +10,10 @@ import click
 
 from capabilities.rules.product import DMS
 from deployments.spec.formats.answers import NEVER_HTTP, Doubt, GivenPort, Reason
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
+from dmsweb.client import answers
 from dmsweb.pages.wording.rules.terms import strip_group_prefixes, translate_to_ui_terms
 from node.machine.rules.binding import format_port_binding
 from node.machine.rules.quantities import format_byte_size

@@ -12,10 +12,10 @@ from typing import Final
 import click
 
 from deployments.rules.states import TERMINAL
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.client import answers
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import get_state_label
 

@@ -27,8 +27,8 @@ from websockets.typing import Origin
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.client import CONNECT_TIMEOUT_S, Client, SiteRefusal
 from dmsweb.cli.common.session import Session
+from dmsweb.client.transport import CONNECT_TIMEOUT_S, SiteRefusal, Transport
 
 CHUNK_BYTES = 32_768
 DOUBLE_INTERRUPT_S = 2.0
@@ -231,19 +231,19 @@ class InputOnlyExecClient(ExecClient):
         return int(document["exit"])
 
 
-def build_websocket_refusal(client: Client, error: Exception) -> Refusal:
+def build_websocket_refusal(client: Transport, error: Exception) -> Refusal:
     """Return the refusal for a WebSocket that could not be opened."""
     hint = "a proxy before the site must allow WebSockets below /ws/"
     return Refusal("connection_lost", f"the connection to {client.url} failed: {error}", hint=hint)
 
 
-def connect_site_websocket(client: Client, path: str) -> connect:
+def connect_site_websocket(client: Transport, path: str) -> connect:
     """Return a WebSocket to `path` of the client's site, authenticated with the client's token."""
     address, options = build_websocket_arguments(client, path)
     return connect(address, **options)
 
 
-def build_websocket_arguments(client: Client, path: str) -> tuple[str, dict[str, Any]]:
+def build_websocket_arguments(client: Transport, path: str) -> tuple[str, dict[str, Any]]:
     """Return the address of a WebSocket of the client's site, and the options for `connect`."""
     parts = urlsplit(client.url)
     scheme = "wss" if parts.scheme == "https" else "ws"

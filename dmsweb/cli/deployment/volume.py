@@ -9,12 +9,12 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, build_node_request, cli_command, create_command_group
 from dmsweb.cli.deployment.image import format_mebibytes
 from dmsweb.cli.deployment.waiting import sleep_before_next_poll
+from dmsweb.client import answers
 
 volume = create_command_group(
     "volume",

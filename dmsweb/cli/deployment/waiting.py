@@ -11,7 +11,6 @@ from capabilities.rules.legacy_text import list_lost_results
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, LogSanitizer, Output
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import (
@@ -21,6 +20,7 @@ from dmsweb.cli.deployment.show import (
     print_placement_warnings,
     print_suggested_action,
 )
+from dmsweb.client import answers
 from dmsweb.pages.wording.rules.terms import strip_group_prefixes, translate_to_ui_terms
 
 if TYPE_CHECKING:

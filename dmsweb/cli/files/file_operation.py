@@ -14,7 +14,6 @@ from websockets.sync.client import connect
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.archives import open_chunk_stream
-from dmsweb.cli.common.client import SiteRefusal
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC
 from dmsweb.cli.deployment.terminal import (
@@ -22,6 +21,7 @@ from dmsweb.cli.deployment.terminal import (
     build_websocket_arguments,
     build_websocket_refusal,
 )
+from dmsweb.client.transport import SiteRefusal
 
 FACTS_MAX_BYTES = 1 << 20
 

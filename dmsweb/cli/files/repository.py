@@ -9,8 +9,8 @@ from typing import Any
 import click
 
 from deployments.spec.formats.repository import is_repository_address
-from dmsweb.cli.common.client import SiteRefusal
 from dmsweb.cli.common.session import Session
+from dmsweb.client.transport import SiteRefusal
 
 # The site fetches for at most some minutes.
 FETCH_S = 600.0

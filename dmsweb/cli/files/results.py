@@ -23,8 +23,8 @@ from deployments.spec.formats.archives import open_chunk_stream
 from deployments.spec.formats.entries import describe_link_escape
 from deployments.spec.formats.results import AttemptResults
 from dmsweb.cli.common.progress import TransferProgress
-from dmsweb.cli.common.retry import retry_while_unreachable
 from dmsweb.cli.common.session import Session
+from dmsweb.client.retry import retry_while_unreachable
 from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, NS, FileOperationError, Tree, format_file_name
 from workers.storage.browse.unpacker import StagedFile, Unpacker, UnpackOptions
 

@@ -66,11 +66,11 @@ class StdinFeeder:
         self._finished.set()
 
     def _feed(self) -> None:
-        from dmsweb.cli.common.client import Client
         from dmsweb.cli.deployment.terminal import InputOnlyExecClient
+        from dmsweb.client.transport import Transport
 
         # A connection of its own: the session's is for one thread.
-        client = Client.connect(self._session.home, self._session.url, self._session.token)
+        client = Transport.connect(self._session.home, self._session.url, self._session.token)
         request = {"EnsembleID": self._deployment, "Attach": True}
         # A pipe to which nobody ever writes needs no session, of which each person has only a few.
         while not self._finished.is_set() and not is_input_ready(within_s=RETRY_S):

@@ -11,9 +11,9 @@ from capabilities.config.numbers import NUMBERS
 from deployments.spec.formats.bundle import encode_length_prefix
 from deployments.spec.formats.ignore import IgnoreRules
 from dmsweb.cli.common.progress import MIB, TransferProgress
-from dmsweb.cli.common.retry import retry_while_unreachable
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.scan import ScannedBundle, scan_into_bundle
+from dmsweb.client.retry import retry_while_unreachable
 
 PARALLEL_REQUESTS = 3
 # The chunks of one request. As much waits in memory for each request, and for as many that follow.

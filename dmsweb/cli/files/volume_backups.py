@@ -9,7 +9,6 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, build_node_request, cli_command
 from dmsweb.cli.deployment.image import format_mebibytes
@@ -20,6 +19,7 @@ from dmsweb.cli.deployment.volume import (
     wait_for_volume_copy,
 )
 from dmsweb.cli.deployment.waiting import sleep_before_next_poll
+from dmsweb.client import answers
 
 __all__ = ["volume", "back_up_deployment_volumes"]
 SAVE: Final = "/dms/node/volume/backup"

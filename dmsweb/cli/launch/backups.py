@@ -12,11 +12,11 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Command
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import TEXT_FILE, read_text
+from dmsweb.client import answers
 
 STATUS: Final = "/dms/backup/status"
 POLL_S: Final = 0.5

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session
+from dmsweb.client import answers
 from node.pages.rules.formats import format_time_span
 
 TIMEOUT_S: Final = 5.0

@@ -17,11 +17,11 @@ from typing import Any
 from capabilities.rules.legacy_text import is_lost_lines_notice
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE, TEXT, Frame
-from dmsweb.cli.common import answers
-from dmsweb.cli.common.client import Client
 from dmsweb.cli.common.output import LogSanitizer
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.services import UNENDED, fetch_instances, format_full_name, matches_instance_name
+from dmsweb.client import answers
+from dmsweb.client.transport import Transport
 
 STAMP = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z) ")
 LINE_MAX_BYTES = 1 << 20
@@ -211,7 +211,7 @@ class MergedLogFollower:
         end: Refusal | None = None
         params = reading.params if reading.plain else {**reading.params, "timestamps": "1"}
         try:
-            client = Client.connect(self._session.home, self._session.url, self._session.token)
+            client = Transport.connect(self._session.home, self._session.url, self._session.token)
             with client.http:
                 frames = client.log(build_log_path(reading.row), **params)
                 for frame in (

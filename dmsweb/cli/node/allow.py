@@ -5,9 +5,9 @@ from __future__ import annotations
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, build_node_request, cli_command, target_node_option
+from dmsweb.client import answers
 from node.allowance.rules import parse_allowance_arguments
 
 

@@ -10,10 +10,10 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, build_table
 from dmsweb.cli.common.session import Session, build_node_request, cli_command, target_node_option
+from dmsweb.client import answers
 from node.capability.rules.benchmark import FIGURE_LABELS, format_benchmark_figure
 from node.capability.rules.money import RATES_HINT, InvalidSettingError, Rates
 from node.capability.rules.preferences import STORED_AS

@@ -7,7 +7,6 @@ from collections.abc import Mapping
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import (
     Session,
@@ -16,6 +15,7 @@ from dmsweb.cli.common.session import (
     create_command_group,
     target_node_option,
 )
+from dmsweb.client import answers
 from node.firewall.rules.egress import Reach
 from node.firewall.rules.openings import EXAMPLES
 from node.firewall.rules.policy import GUESTS

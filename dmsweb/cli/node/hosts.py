@@ -11,11 +11,11 @@ import click
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import call_and_print
-from dmsweb.cli.common.client import Client
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.client import answers
+from dmsweb.client.transport import Transport
 from dmsweb.launch import control
 from node.pages.rules.states import get_state_label
 
@@ -59,7 +59,7 @@ def hand_over(session: Session, name: str) -> None:
     session.show(chosen, f"{chosen['Name']} leads the site at {chosen['URL']}")
 
 
-def wait_for_leader(client: Client, name: str = "") -> None:
+def wait_for_leader(client: Transport, name: str = "") -> None:
     """Wait until the site answers under the named leader, or under any. Raises Refusal."""
     until = time.monotonic() + NUMBERS.ready_timeout_s
     while not (leader := _fetch_leader_name(client)) or name not in ("", leader):
@@ -69,7 +69,7 @@ def wait_for_leader(client: Client, name: str = "") -> None:
         time.sleep(POLL_S)
 
 
-def _fetch_leader_name(client: Client) -> str:
+def _fetch_leader_name(client: Transport) -> str:
     """Return the name of the leader; empty while the site does not answer."""
     if client.local:
         status = control.read_site_status(client.home)

@@ -8,10 +8,10 @@ from functools import partial
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.client import answers
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.formats import format_core_number, format_gib
 from node.pages.rules.states import get_state_label

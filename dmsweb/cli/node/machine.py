@@ -8,11 +8,11 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.options import FiniteNumber
 from dmsweb.cli.common.output import Output, Table, build_table
 from dmsweb.cli.common.session import Session, build_node_request, cli_command, target_node_option
+from dmsweb.client import answers
 from node.machine.rules.quantities import format_byte_size, format_cores
 from node.pages.rules.formats import format_count
 

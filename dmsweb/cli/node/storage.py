@@ -9,10 +9,10 @@ from typing import Final
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.launch.backups import POLL_S, SET_TIMEOUT_S, detach_option, prompt_for_secret
+from dmsweb.client import answers
 from node.machine.rules.quantities import format_byte_size
 
 STATUS: Final = "/dms/storage/status"

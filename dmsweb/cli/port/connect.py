@@ -16,11 +16,11 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.subnet.clients.rules import Tunnel, generate_wireguard_keys, render_wireguard_config
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.client import answers
 
 HOST: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}")
 # `wg-quick` names the interface after the file, and Linux limits such names.

@@ -5,10 +5,10 @@ from __future__ import annotations
 import click
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.client import answers
 
 
 @cli_command(

@@ -6,13 +6,13 @@ import click
 
 from capabilities.rules.product import DMS
 from deployments.access.open.rules import TOKEN_KEY_LENGTH
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.port.open import resolve_allocation_and_port
+from dmsweb.client import answers
 
 service_token = create_command_group(
     "service-token", help="Create, list or revoke tokens with which programs reach a service."

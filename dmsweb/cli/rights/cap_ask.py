@@ -8,10 +8,10 @@ from typing import cast
 
 import click
 
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_UNKNOWN, Output, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.rights.cap import NODE, cap, context_option, read_tokens, resolve_subject_did
+from dmsweb.client import answers
 
 
 @cli_command(

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from capabilities.rules.legacy_text import is_gap_notice
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE
-from dmsweb.cli.common.client import Client
+from dmsweb.client.transport import Transport
 
 if TYPE_CHECKING:
     from dmsweb.cli.common.session import Session
@@ -35,7 +35,7 @@ class LogStreamFollower:
         self._seen_notices: set[str] = set()
         self._session = session
         self._path = f"/allocations/{allocation}/logs/"
-        self._client = Client.connect(session.home, session.url, session.token)
+        self._client = Transport.connect(session.home, session.url, session.token)
         self._lock = lock
         self._attempt = attempt
         self._written_bytes = 0
@@ -65,7 +65,7 @@ class LogStreamFollower:
         with self._lock:
             self._turn += 1
         if not self._complete:
-            self._client = Client.connect(self._session.home, self._session.url, self._session.token)
+            self._client = Transport.connect(self._session.home, self._session.url, self._session.token)
             self._read(self._turn, follow=False)
 
     def _follow(self) -> None:

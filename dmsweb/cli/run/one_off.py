@@ -9,13 +9,13 @@ from capabilities.rules.refusal import Refusal
 from deployments.rules.names import derive_deployment_name
 from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.cli.accounts.price import call_with_price_confirmation
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import get_project_options, resolve_deployment_name
 from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
 from dmsweb.cli.deployment.waiting import fetch_event_count, wait_for_deployment
 from dmsweb.cli.files.uploads import Uploads
 from dmsweb.cli.run.schedule import submit_schedule
+from dmsweb.client import answers
 
 if TYPE_CHECKING:
     from dmsweb.cli.deployment.waiting import AwaitedDeployment

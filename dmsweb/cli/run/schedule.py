@@ -12,7 +12,6 @@ from capabilities.rules.product import DMS
 from deployments.spec.ensemble.model import IfMissed, IfRunning
 from dmsweb.cli.accounts.price import call_with_price_confirmation
 from dmsweb.cli.change.differences import format_difference_lines, has_changes
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
@@ -22,6 +21,7 @@ from dmsweb.cli.run.schedule_lines import (
     format_next_run,
     format_schedule_time,
 )
+from dmsweb.client import answers
 from node.pages.rules.formats import format_time_span
 from node.pages.rules.states import get_state_label
 

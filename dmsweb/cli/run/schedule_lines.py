@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Table, build_table
+from dmsweb.client import answers
 from node.pages.rules.states import get_state_label
 
 SCHEDULES: Final = "/dms/node/deployment/list/schedules"

@@ -14,7 +14,6 @@ from typing import Any
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, format_reason_line
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC, build_terminal_fields
@@ -22,6 +21,7 @@ from dmsweb.cli.deployment.waiting import sleep_before_next_poll
 from dmsweb.cli.files.results import ResultsDownloader
 from dmsweb.cli.files.stdin import ENDED_CODES, NOT_YET, StdinFeeder
 from dmsweb.cli.run.follower import LogStreamFollower
+from dmsweb.client import answers
 
 EXIT_DMS_ERROR = 125  # dms failed, not the command; `exec` uses the same code
 EXIT_INTERRUPTED = 130

@@ -12,10 +12,10 @@ from websockets.asyncio.client import ClientConnection
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.client import SiteRefusal
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC
 from dmsweb.cli.deployment.terminal import FIRST_WINDOW_BYTES, build_websocket_refusal, connect_site_websocket
+from dmsweb.client.transport import SiteRefusal
 
 # The site sends so much output beyond what is shown. The socket is always read, because it has to answer pings.
 OUTPUT_WINDOW_BYTES: Final = 4 << 20

@@ -13,7 +13,6 @@ from deployments.spec.ensemble.text.shorthand import ShorthandError
 from deployments.spec.ensemble.workload.files import is_http_url
 from deployments.spec.ensemble.workload.virtual_machine import FULL_NAME
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.options import FiniteNumber
 from dmsweb.cli.common.output import Output, format_timestamp
@@ -23,6 +22,7 @@ from dmsweb.cli.deployment.waiting import wait_for_deployment
 from dmsweb.cli.files.upload import upload_path
 from dmsweb.cli.run.single_task import parse_port_option
 from dmsweb.cli.vm.image import image, require_image_checksum
+from dmsweb.client import answers
 from node.pages.rules.states import get_state_label
 
 vm = create_command_group("vm", help="Start, list and stop virtual machines, and keep images for them.")

@@ -11,13 +11,13 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
 from dmsweb.cli.common.progress import TransferProgress
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.image import format_mebibytes
 from dmsweb.cli.deployment.volume import build_volume_selector, volume, volume_selector_options
 from dmsweb.cli.deployment.waiting import sleep_before_next_poll
+from dmsweb.client import answers
 
 LIST: Final = "/dms/node/volume/list/datasets"
 

@@ -17,14 +17,14 @@ import click
 from capabilities.rules.legacy_text import is_not_a_folder_error
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import answers
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.progress import TransferProgress
-from dmsweb.cli.common.retry import retry_while_unreachable
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.image import format_mebibytes
 from dmsweb.cli.deployment.volume import build_volume_selector, volume
 from dmsweb.cli.files.ignore import warn_about_private_files
+from dmsweb.client import answers
+from dmsweb.client.retry import retry_while_unreachable
 from workers.storage.browse.tree import FileOperationError, format_file_name
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dmsweb.cli.common import answers
+from dmsweb.client import answers
 from dmsweb.launch.doctor.check import CheckResult
 
 

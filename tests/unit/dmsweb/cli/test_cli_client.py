@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.client import Client
+from dmsweb.client.transport import Transport
 from dmsweb.home import Home
 from dmsweb.setup.certificate import ensure_certificate
 
@@ -92,7 +92,7 @@ def certified(folder):
 
 
 def ask(url, home, *, local=False):
-    client = Client(url, "token", local, home)
+    client = Transport(url, "token", local, home)
     with client.http:
         return client.get("/x")
 
@@ -125,7 +125,7 @@ def test_another_site_needs_a_trusted_certificate(home):
 
 
 def test_a_stream_arrives_at_once_and_says_why_it_broke_off(server, home):
-    client = Client(server.url, "token", False, home)
+    client = Transport(server.url, "token", False, home)
     with client.http:
         chunks = client.stream("/cut")
         assert next(chunks) == b"first"
@@ -135,14 +135,14 @@ def test_a_stream_arrives_at_once_and_says_why_it_broke_off(server, home):
 
 
 def test_a_call_without_an_answer_is_not_repeated(server, home):
-    client = Client(server.url, "token", False, home)
+    client = Transport(server.url, "token", False, home)
     with client.http, pytest.raises(Refusal) as raised:
         client.call("/drop", {})
     assert (raised.value.code, server.dropped) == ("connection_lost", 1)
 
 
 def test_calls_share_a_connection_and_arrive_whole(server, home):
-    client = Client(server.url, "token", False, home)
+    client = Transport(server.url, "token", False, home)
     with client.http:
         first = client.get("/a b", all=True, kind=["x", "ü"], after=None)
         second = client.send_bytes("/x", bytes(200_001))

@@ -210,7 +210,7 @@ def test_other_site_needs_a_token(capsys, monkeypatch):
 def test_silent_site_is_exit_3(capsys, monkeypatch):
     import socket
 
-    monkeypatch.setattr("dmsweb.cli.common.client.READ_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("dmsweb.client.transport.READ_TIMEOUT_S", 0.2)
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen()

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common import retry
+from dmsweb.client import retry
 
 
 @pytest.mark.parametrize(("advances", "expected"), [(0, 2), (3, 4)])

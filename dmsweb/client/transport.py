@@ -22,7 +22,7 @@ from capabilities.rules.product import DMS, MANAGE
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs import frames
 from deployments.access.logs.frames import Frame
-from dmsweb.cli.common.connections import (
+from dmsweb.client.connections import (
     CHUNK_BYTES,
     Params,
     RequestBody,
@@ -61,7 +61,7 @@ class SiteRefusal(Refusal):
 
 
 @dataclass(slots=True)
-class Client:
+class Transport:
     """An HTTP client of one site. `local` is true for the site of this home."""
 
     url: str
@@ -71,7 +71,7 @@ class Client:
     _http: PoolManager | None = field(default=None, repr=False)
 
     @classmethod
-    def connect(cls, home: Home, url: str = "", token: str = "") -> Client:
+    def connect(cls, home: Home, url: str = "", token: str = "") -> Transport:
         """Return the client of `url`, or of the home's own site if `url` is empty.
 
         Raises Refusal if there is no token or the home's site does not run.
