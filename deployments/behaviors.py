@@ -82,7 +82,7 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
     if deadline_s is None and call.expires_at is not None and call.source == "peer":
         # The original has no member for the deadline: it uses the message's expiry.
         deadline_s = (call.expires_at - call.now).total_seconds()
-    submitted = parse_submitted_file(request.ensemble, strict=request.strict)
+    submitted = parse_submitted_file(request.ensemble, strict=request.strict, on=request.on)
     machines = Machines.from_request(request.machines, call.source)
     team = require_permitted_team(call.invoker, request.team, call.path) if request.team else None
     work = gate.AdmissionRequest(

@@ -64,8 +64,8 @@ from node.machine.rules.resources import Resources, sum_resource_amounts
 from node.machine.rules.succession import compute_resource_excess
 from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node, Peer
+from node.peers.selectors.machines import map_peer_signing_keys
 from node.peers.selectors.names import get_site_name
-from node.peers.services.remote_nodes import map_peer_signing_keys
 from node.wake import NETWORK_QUEUE, enqueue_on_commit, format_node_queue
 
 PREPARE_NETWORK_TASK = "workers.tasks.execute.prepare"

@@ -8,15 +8,18 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
 from deployments.placement.quota.services import load_account_limits
 from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.rules.sleep import apply_sleep_defaults
 from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.text.editing import parse_literal_yaml, set_yaml_values, unwrap_ensemble_data
 from deployments.storage.dataset.selectors import pin_dataset_versions
 from deployments.storage.image.services import resolve_disk_images
 from deployments.storage.secret.services import add_registry_logins
 from deployments.storage.volume.services import adopt_existing_volumes
+from deployments.submission.places import build_name_edits, build_pin_edits
 from node.capability.rules.preferences import GPU_SLEEP, GPU_SLEEP_MAX
 from node.selectors import host_node
 
@@ -30,11 +33,14 @@ class SubmittedFile:
     name_owners: NameOwners = NO_OWNERS
 
 
-def parse_submitted_file(ensemble: str | Mapping[str, Any], *, strict: bool = False) -> SubmittedFile:
+def parse_submitted_file(
+    ensemble: str | Mapping[str, Any], *, strict: bool = False, on: str = ""
+) -> SubmittedFile:
     """Parse an ensemble; raise Refusal `invalid_ensemble` with all errors and their lines.
 
-    With `strict`, raise Refusal `warnings` if there are any warnings.
+    With `strict`, raise Refusal `warnings` if there are any warnings. `on` names the machine or site to run on.
     """
+    is_canonical = False
     if isinstance(ensemble, str):
         submitted = SubmittedFile(parse_ensemble(ensemble), ensemble)
     else:
@@ -47,7 +53,28 @@ def parse_submitted_file(ensemble: str | Mapping[str, Any], *, strict: bool = Fa
     submitted.parsed.require_ensemble()
     if strict:
         submitted.parsed.require_no_warnings()
-    return submitted
+    return _resolve_places(submitted, on, is_canonical=is_canonical)
+
+
+def _resolve_places(submitted: SubmittedFile, on: str, *, is_canonical: bool) -> SubmittedFile:
+    """Write the ids of machines and sites into the text, because later versions and reruns start from it."""
+    written = submitted.parsed.written or submitted.parsed.require_ensemble()
+    # Stored ensembles are canonical. A name that meant nothing when they were stored must not get a meaning now.
+    edits = {} if is_canonical else build_name_edits(written, pinned=bool(on))
+    if on:
+        edits |= build_pin_edits(written, on)
+    if not edits:
+        return submitted
+    root, _ = unwrap_ensemble_data(parse_literal_yaml(submitted.text))
+    text = set_yaml_values(submitted.text, {(*root, *path): value for path, value in edits.items()})
+    parsed = parse_ensemble_document(json.loads(text)) if is_canonical else parse_ensemble(text)
+    if on and parsed.errors:
+        detail = f"it cannot be tied to {on}: {parsed.errors[0].message}"
+        raise Refusal("invalid_ensemble", detail, status=422, hint="name no machine, or change the file")
+    # The warnings keep the line numbers of the caller's file.
+    return SubmittedFile(
+        replace(submitted.parsed, ensemble=parsed.require_ensemble(), written=parsed.written), text
+    )
 
 
 def apply_site_defaults(

@@ -30,8 +30,8 @@ from deployments.placement.services.choice import has_sufficient_bids
 from node.logger.rules.context import wrap_with_current_context
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
+from node.peers.selectors.machines import map_peer_signing_keys
 from node.peers.services import host
-from node.peers.services.remote_nodes import map_peer_signing_keys
 from node.peers.services.sending import build_peer_destination, invoke_peer
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 

@@ -29,6 +29,7 @@ from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.volume.homes import format_volume_label, locate_volume_homes
 from deployments.submission.services import resolve_deadline_s
 from node.models import Node
+from node.peers.selectors.machines import is_node_at_site
 
 
 def start_version_change(
@@ -148,6 +149,21 @@ def require_volumes_follow(deployment: Deployment, ensemble: Ensemble) -> None:
                 status=409,
                 hint=f"first take the volumes there: {DMS} move {deployment.pk[:8]} --to {node.peer}; or first apply "
                 f"the node {node.name} without its peer",
+            )
+
+
+def require_running_at_site(deployment: Deployment, ensemble: Ensemble) -> None:
+    """Raise Refusal if a version names a `site` while its work would keep running elsewhere. Only `peer` moves it."""
+    if not ensemble.site:
+        return
+    for name, node in map_running_nodes(deployment).items():
+        stays = name in ensemble.nodes and ensemble.nodes[name].peer in ("", node.peer_id)
+        if stays and not is_node_at_site(node, ensemble.site) and not is_node_lost(deployment, node):
+            raise Refusal(
+                "pinned",
+                f"{deployment.name} runs on {node.name}, which is not at the chosen site",
+                status=409,
+                hint=f"name one machine of that site, and it moves there; {DMS} machines lists them",
             )
 
 

@@ -33,7 +33,7 @@ from deployments.storage.volume.homes import format_volume_label
 from deployments.storage.volume.removal import delete_volume
 from node.machine.rules.quantities import format_byte_size
 from node.models import Node, Peer, Volume
-from node.peers.services.remote_nodes import map_peer_signing_keys
+from node.peers.selectors.machines import map_peer_signing_keys
 
 # The combined state of several transfers is the earliest of their states in this list.
 WORST_FIRST: Final = (

@@ -63,7 +63,7 @@ class PlanResponse(Message):
 def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
     """Plan a deployment without submitting it: return the engine's actions, and its place or why it has none."""
     usage = usage_of(call.node)
-    submitted_file = parse_submitted_file(request.ensemble, strict=request.strict)
+    submitted_file = parse_submitted_file(request.ensemble, strict=request.strict, on=request.on)
     require_secrets(call.invoker, submitted_file.parsed.require_ensemble())
     placement_plan = plan_placement(
         owner=call.invoker,

@@ -49,7 +49,7 @@ def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayRe
     """
     _require_deploy_right(call)
     tasks = ArrayTaskSet.parse(request.indices, request.lines, request.grid)
-    submitted = parse_submitted_file(request.ensemble)
+    submitted = parse_submitted_file(request.ensemble, on=request.on)
     machines = Machines.from_request(request.machines, call.source)
     team = require_permitted_team(call.invoker, request.team, NEW) if request.team else None
     task = gate.AdmissionRequest(

@@ -9,7 +9,7 @@ from pydantic import Field
 
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.chain.rules import AFTER_MAX
-from deployments.messages import AFTER_HELP, AGREED_HELP, MACHINES_HELP, After
+from deployments.messages import AFTER_HELP, AGREED_HELP, MACHINES_HELP, ON_HELP, After
 from deployments.placement.consent.rules import Machines
 from deployments.placement.quota.rules import RUNTIME_MAX_S
 from deployments.rules.states import ArrayState, TaskState
@@ -64,6 +64,7 @@ class NewArrayRequest(Message):
     )
     team: str = Field("", alias="Team", max_length=130, description="ORGANISATION/TEAM that sees it, too.")
     machines: Machines | None = Field(None, alias="Machines", description=f"{MACHINES_HELP} Default: any.")
+    on: str = Field("", alias="On", max_length=200, description=ON_HELP)
     agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
 
 

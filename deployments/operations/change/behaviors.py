@@ -62,7 +62,10 @@ def deployment_update(call: Call, request: messages.UpdateRequest) -> messages.U
     """
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     change = _build_forward_change(
-        call, deployment, parse_submitted_file(request.ensemble, strict=request.strict), request
+        call,
+        deployment,
+        parse_submitted_file(request.ensemble, strict=request.strict, on=request.on),
+        request,
     )
     return _apply_and_respond(call, change, request)
 
@@ -165,6 +168,8 @@ def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> m
         text = "Ensemble, To, Replicas: a version is an ensemble, an earlier one, or has other copies"
         raise Refusal("invalid_request", text, hint="give only one of them")
     if request.ensemble is None:
+        if request.on:
+            raise Refusal("invalid_request", "On: it needs an Ensemble", hint="give one, or leave On out")
         deployment = deployment_get(call.invoker, request.id or request.name, to=call.path)
         if request.replicas:
             scaled = build_scale_change(deployment, call.invoker, request.replicas, spread=request.spread)
@@ -177,7 +182,7 @@ def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> m
             update={"to": back.restores, "notes": [*plan.notes, *list_rollback_notes(back)]}
         )
     existing = deployment_get(call.invoker, request.id, to=call.path) if request.id else None
-    submitted = parse_submitted_file(request.ensemble, strict=request.strict)
+    submitted = parse_submitted_file(request.ensemble, strict=request.strict, on=request.on)
     name = request.name or derive_deployment_name(submitted.parsed.require_ensemble())
     if existing := existing or selectors.find_apply_target(call.invoker, name, call.path):
         return build_change_plan_response(

@@ -6,7 +6,14 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from deployments.messages import AGREED_HELP, CONSENT_HELP, MACHINES_HELP, PULL_HELP, DeploymentRequest
+from deployments.messages import (
+    AGREED_HELP,
+    CONSENT_HELP,
+    MACHINES_HELP,
+    ON_HELP,
+    PULL_HELP,
+    DeploymentRequest,
+)
 from deployments.operations.change.rules.difference import Difference
 from deployments.operations.change.selectors import Entry
 from deployments.placement.consent.rules import Machines, Stranger
@@ -65,6 +72,7 @@ class UpdateRequest(ChangeOptions):
     ensemble: str | dict[str, Any] = Field(alias="Ensemble", description=ENSEMBLE_HELP)
     pull: bool = Field(False, alias="Pull", description=PULL_HELP)
     recreate: list[str] = Field(default_factory=list, alias="Recreate", description=RECREATE_HELP)
+    on: str = Field("", alias="On", max_length=200, description=ON_HELP)
     strict: bool = Field(False, alias="Strict", description=STRICT_HELP)
 
 
@@ -119,6 +127,7 @@ class ChangePlanRequest(Message):
     spread: bool | None = Field(None, alias="Spread", description=SPREAD_HELP)
     pull: bool = Field(False, alias="Pull", description=PULL_HELP)
     recreate: list[str] = Field(default_factory=list, alias="Recreate", description=RECREATE_HELP)
+    on: str = Field("", alias="On", max_length=200, description=ON_HELP)
     strict: bool = Field(False, alias="Strict", description=STRICT_HELP)
     machines: Machines | None = Field(
         None, alias="Machines", description=f"{MACHINES_HELP} Default: as it is."

@@ -15,7 +15,12 @@ from capabilities.rules.refusal import Refusal, not_found
 from deployments.access.open.claims import claim_web_addresses
 from deployments.engine.advance import lock_deployment
 from deployments.engine.desired_state import start_ended_deployment
-from deployments.engine.update.changes import require_changeable, require_volumes_follow, start_version_change
+from deployments.engine.update.changes import (
+    require_changeable,
+    require_running_at_site,
+    require_volumes_follow,
+    start_version_change,
+)
 from deployments.lifecycle.chain.waits import remount_awaited_results
 from deployments.lifecycle.content.services import ChangeTriggers, assign_revisions
 from deployments.lifecycle.version.hours import schedule_running_hours
@@ -111,6 +116,7 @@ def build_version_change(
         owner, deployment.name, config, excluded_ids=[deployment.pk, *deployment.predecessors]
     )
     require_volumes_follow(deployment, config)
+    require_running_at_site(deployment, config)
     require_no_new_network_shares(config, read_versions([deployment]))
     mounted = {name for node in wanted.nodes for name in list_mounted_volume_names(wanted, node)}
     volumes = [

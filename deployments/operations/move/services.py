@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime
@@ -25,6 +26,7 @@ from deployments.storage.transfer.moves import list_volumes_to_move, require_mov
 from deployments.storage.transfer.services import require_transferable
 from deployments.storage.volume.homes import locate_volume_homes
 from node.models import Node, Volume
+from node.peers.selectors.machines import is_node_at_site
 from node.peers.services.remote_nodes import resolve_any_site_node
 
 NAMES_SHOWN = 20
@@ -85,6 +87,10 @@ def plan_move(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> M
         raise Refusal(
             "pinned", text, status=409, hint=f"name the new one: {DMS} move {deployment.pk[:8]} --to MACHINE"
         )
+    if target and ensemble.site and not is_node_at_site(target, ensemble.site):
+        text = f"`site` ties {deployment.name} to the machines of one site, and {target.name} is none of them"
+        hint = f"apply it with the new machine: {DMS} apply --on {shlex.quote(target.name)}"
+        raise Refusal("pinned", text, status=409, hint=hint)
     if target and target.site and (restoring := [name for name in origins if ensemble.nodes[name].restores]):
         text = (
             f"{restoring[0]} has `failure_recovery: restore`, which works only on the machines of this site"

@@ -90,6 +90,7 @@ def build_one_off_ensemble(
         scripts={key: ensemble.scripts[key] for key in spec.provision},
         keys=ensemble.keys,
         exclude_peers=ensemble.exclude_peers,
+        site=ensemble.site,
         egress=ensemble.egress,
         metadata={RUN_OF: parent_id} if parent_id else {},
     )

@@ -106,12 +106,14 @@ def _parse_ensemble(request: ScheduleSetRequest) -> tuple[Ensemble, str]:
     if request.one_off and request.max_runtime_s:
         hint = "let the command end itself, as with timeout"
         raise Refusal("invalid_request", "MaxRuntimeSeconds: a one-off has no such limit", hint=hint)
+    if request.one_off and request.on:
+        raise Refusal("invalid_request", "On: a one-off runs where its service does", hint="leave it out")
     if request.ensemble is None:
         if not (request.one_off and request.one_off.id):
             hint = "one of them has to say what runs"
             raise Refusal("invalid_request", "give Ensemble, or OneOff with an ID", hint=hint)
         return Ensemble(), ""
-    submitted = parse_submitted_file(request.ensemble)
+    submitted = parse_submitted_file(request.ensemble, on=request.on)
     return apply_max_runtime(submitted.parsed.require_ensemble(), request.max_runtime_s), submitted.text
 
 

@@ -15,8 +15,9 @@ from node.capability.rules.money import HourlyTotal, Money
 from node.machine.services.ledger import ledger
 from node.models import Node, Peer
 from node.pages.rules.formats import format_core_number, format_count, format_gib
+from node.peers.selectors.machines import map_peer_signing_keys
 from node.peers.selectors.names import SiteNames
-from node.peers.services.remote_nodes import choose_remote_node_name, map_peer_signing_keys
+from node.peers.services.remote_nodes import choose_remote_node_name
 
 
 @dataclass(frozen=True, slots=True)

@@ -85,8 +85,9 @@ from node.machine.services.capacity import CapacityChecker
 from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead, ledger
 from node.models import Node, Peer
 from node.pages.rules.formats import format_count, format_time_span
+from node.peers.selectors.machines import map_peer_signing_keys
 from node.peers.selectors.names import SiteNames
-from node.peers.services.remote_nodes import choose_remote_node_name, map_peer_signing_keys
+from node.peers.services.remote_nodes import choose_remote_node_name
 from node.peers.services.sending import build_peer_destination, invoke_peer
 
 # The ensemble id in bid requests for plans. No ensemble has it, so nothing can be committed with the answers.

@@ -26,9 +26,9 @@ from deployments.placement.plan.services import request_preview_bids, send_bid_r
 from deployments.placement.pool.messages import PoolGpus, PoolMachine, PoolSite
 from deployments.spec.ensemble import parse_ensemble
 from node.capability.rules.money import InvalidSettingError, Rates
-from node.models import Node, Peer
+from node.models import Peer
+from node.peers.selectors.machines import MachineNames
 from node.peers.selectors.names import SiteNames
-from node.peers.services.remote_nodes import choose_remote_node_name
 
 # All people of this site together ask one site at most once in so many seconds.
 ASK_EVERY_S: Final = 10
@@ -71,13 +71,10 @@ def _cache_site_response(peer: Peer, answers: list[BidResponse], reason: str) ->
     site = _load_cached_site(peer, "", now)
     site.why = reason
     if not reason:
-        names_by_peer = dict(Node.known.filter(site=peer.did).values_list("peer_id", "name"))
+        names = MachineNames()
         site.answered_at = now
         site.machines = [
-            _build_lent_machine(
-                names_by_peer.get(response.peer) or choose_remote_node_name(peer, response.peer), response
-            )
-            for response in answers
+            _build_lent_machine(names.format_name(peer, response.peer), response) for response in answers
         ]
     cache.set(f"pool:{peer.did}", site.wire(), DAY_S)
 

@@ -8,6 +8,7 @@ from pydantic import Field
 
 from deployments.placement.consent.rules import Machines
 from deployments.placement.price.services import check_ensemble_price, set_price_limit
+from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
@@ -23,6 +24,7 @@ class PriceRequest(Message):
 
     ensemble: str | dict[str, Any] = Field(alias="Ensemble", description="As in `/dms/node/deployment/new`.")
     machines: Machines | None = Field(None, alias="Machines", description="As in `/dms/node/deployment/new`.")
+    on: str = Field("", alias="On", max_length=200, description="As in `/dms/node/deployment/new`.")
 
 
 class PriceLimitRequest(Message):
@@ -47,7 +49,9 @@ class PriceResponse(Message):
 def deployment_price(call: Call, request: PriceRequest) -> PriceResponse:
     """Say whether an ensemble costs more than the amount above which you want to be asked."""
     machines = Machines.from_request(request.machines, call.source)
-    confirmation = check_ensemble_price(call.invoker, call.node, request.ensemble, machines=machines)
+    # Clients ask before they upload, so a wrong name is refused early, also without a limit.
+    ensemble = parse_submitted_file(request.ensemble, on=request.on) if request.on else request.ensemble
+    confirmation = check_ensemble_price(call.invoker, call.node, ensemble, machines=machines)
     return PriceResponse(
         limit=confirmation.limit.document() if confirmation.limit else {},
         price=confirmation.total.document() if confirmation.total else {},

@@ -146,7 +146,12 @@ class Ensemble(Spec):
     subnet_join: bool | None = declare_field(
         root_fields.SUBNET, "the ensemble's private network", key="subnet"
     )
-    exclude_peers: tuple[str, ...] = declare_field(field_types.text_list(), "peer ids that are not asked")
+    exclude_peers: tuple[str, ...] = declare_field(
+        field_types.text_list(), "names or peer ids of machines that are not asked"
+    )
+    site: str = declare_field(
+        field_types.text(), "the name or DID of the one site whose machines it may be on"
+    )
     metadata: Mapping[str, str] = declare_field(root_fields.TEXTS, "free texts; name is what people see")
     contracts: Mapping[str, ContractSpec] = declare_field(
         root_fields.CONTRACTS, "the contracts under which it runs, by name"

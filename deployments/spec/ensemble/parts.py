@@ -65,6 +65,7 @@ def extract_ensemble_part(ensemble: Ensemble, names: Collection[str]) -> Ensembl
         allocations=allocations,
         edges=(),
         exclude_peers=(),
+        site="",
         spread=False,
         spread_evenly=False,
         weights={},

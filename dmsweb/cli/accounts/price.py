@@ -10,6 +10,7 @@ import click
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.consent import build_machines_field
+from dmsweb.cli.common.on_option import build_on_field
 from dmsweb.cli.common.optional_requests import is_missing_or_forbidden
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, cli_command
@@ -45,7 +46,9 @@ def _print_price_limit(out: Output, limit: dict[str, str]) -> None:
         out.print_line("you are never asked about the price")
 
 
-def confirm_price(session: Session, ensemble: str | dict[str, Any], *, yes: bool, own: bool = False) -> bool:
+def confirm_price(
+    session: Session, ensemble: str | dict[str, Any], *, yes: bool, own: bool = False, on: str = ""
+) -> bool:
     """Ask about the price before files are uploaded. Return whether the person agrees; raise Refusal if not.
 
     `call_with_price_confirmation` asks whoever was not asked here.
@@ -53,7 +56,9 @@ def confirm_price(session: Session, ensemble: str | dict[str, Any], *, yes: bool
     if yes:
         return True
     try:
-        reason = session.call(PRICE, {"Ensemble": ensemble, **build_machines_field(own=own)}).get("Ask")
+        reason = session.call(
+            PRICE, {"Ensemble": ensemble, **build_machines_field(own=own), **build_on_field(on)}
+        ).get("Ask")
     except Refusal as refusal:
         # Sites of earlier releases do not know the question, and some tokens may only deploy.
         if is_missing_or_forbidden(refusal):

@@ -9,6 +9,7 @@ import click
 from deployments.spec.ensemble.parse import has_schedule
 from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
 from dmsweb.cli.change.updates import UPDATE, ChangeOptions, change_options, print_change_plan, submit_change
+from dmsweb.cli.common.on_option import build_on_field, on_option
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.deploy import submit_and_report
 from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text, source_options
@@ -42,6 +43,7 @@ from dmsweb.cli.run.schedule import submit_schedule
     is_flag=True,
     help="First back up the volumes that it writes to. If that fails, nothing changes.",
 )
+@on_option
 @own_machines_option
 @change_options
 def apply(
@@ -54,6 +56,7 @@ def apply(
     pull: bool,
     strict: bool,
     backup: bool,
+    on: str,
     own_machines: bool,
     how: ChangeOptions,
 ) -> None:
@@ -63,13 +66,19 @@ def apply(
         session, SourceOptions(files, profiles, env_files), uploads, strict=strict
     )
     uploads.upload(session)  # the site compares the contents of files
-    payload: dict[str, object] = {"Ensemble": text, "Pull": pull, **build_machines_field(own=own_machines)}
+    payload: dict[str, object] = {
+        "Ensemble": text,
+        "Pull": pull,
+        **build_machines_field(own=own_machines),
+        **build_on_field(on),
+    }
     if has_schedule(text):
         if base or pull or backup or how.canary:
             raise click.UsageError(
                 "a schedule has no versions, so it excludes --backup, --base, --canary and --pull"
             )
         payload = {"Ensemble": text, "Name": name, "Replace": True, "DeadlineSeconds": how.deadline}
+        payload |= build_on_field(on)
         submit_schedule(
             session, payload | build_machines_field(own=own_machines) | {"DryRun": how.dry_run}, yes=how.yes
         )

@@ -13,6 +13,7 @@ from dmsweb.cli.accounts.consent import build_machines_field, own_machines_optio
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation, confirm_price
 from dmsweb.cli.array.follower import ArrayFollower, print_submitted_array, submit_array_request
 from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
+from dmsweb.cli.common.on_option import build_on_field, on_option
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.ensemble_file import print_volume_status
@@ -69,6 +70,7 @@ from dmsweb.cli.run.schedule import submit_schedule, timing_options
 @after_options
 @array_options
 @timing_options
+@on_option
 @own_machines_option
 @accept_price_option
 def deploy(
@@ -89,6 +91,7 @@ def deploy(
     after: dict[str, object],
     array: ArrayOptions | None,
     times: dict[str, str],
+    on: str,
     own_machines: bool,
     yes: bool,
 ) -> None:
@@ -103,9 +106,14 @@ def deploy(
     )
     if after and (times or has_schedule(text)):
         raise click.UsageError("a schedule excludes --after")
-    yes = confirm_price(session, text, yes=yes, own=own_machines)
+    yes = confirm_price(session, text, yes=yes, own=own_machines, on=on)
     uploads.upload(session)
-    payload: dict[str, object] = {"Ensemble": text, **build_machines_field(own=own_machines), **after}
+    payload: dict[str, object] = {
+        "Ensemble": text,
+        **build_machines_field(own=own_machines),
+        **build_on_field(on),
+        **after,
+    }
     if name:
         payload["Name"] = name
     if deadline is not None:

@@ -13,6 +13,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
 from dmsweb.cli.common.completion import complete_deployment_names
+from dmsweb.cli.common.on_option import build_on_field, on_option
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, build_node_request, cli_command
@@ -78,6 +79,7 @@ def _describe_drain(response: answers.DrainResponse) -> str:
 @click.option("--name", default="", help="Name of the deployment, as for deploy.")
 @click.option("--queue", is_flag=True, help="Plan as for deploy --queue.")
 @click.option("--replace", is_flag=True, help="Plan as for deploy --replace.")
+@on_option
 @own_machines_option
 def plan(
     session: Session,
@@ -89,11 +91,12 @@ def plan(
     name: str,
     queue: bool,
     replace: bool,
+    on: str,
     own_machines: bool,
 ) -> None:
     """Invoke /dms/node/deployment/plan. Exit with code 1 if the ensemble cannot be placed now."""
     if deployment:
-        if any((files, profiles, env_files, strict, name, queue, replace, own_machines)):
+        if any((files, profiles, env_files, strict, name, queue, replace, on, own_machines)):
             raise click.UsageError("give a DEPLOYMENT or the options for an ensemble, not both")
         _print_next_step(session, deployment)
         return
@@ -106,6 +109,7 @@ def plan(
         "Queue": queue,
         "Replace": replace,
         **build_machines_field(own=own_machines),
+        **build_on_field(on),
     }
     planned = session.call(
         "/dms/node/deployment/plan", {key: value for key, value in request.items() if value}

@@ -1,4 +1,4 @@
-"""Nodes of other sites, which become known with their first bid, and the keys that verify their messages."""
+"""Nodes of other sites, which become known with their first bid."""
 
 from __future__ import annotations
 
@@ -7,24 +7,13 @@ from collections.abc import Mapping
 from django.db import IntegrityError, transaction
 from django.utils import timezone
 
-from capabilities.key.rules.did import InvalidDidError, decode_did_key
-from capabilities.key.rules.keys import PublicKey
-from capabilities.rules.product import DMS
+from capabilities.key.rules.did import decode_did_key
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity
 from node.actors.rules.handle import Handle
 from node.models import Node, Peer
-from node.selectors import find_node, node_named
-
-
-def map_peer_signing_keys(peer: Peer) -> dict[str, PublicKey]:
-    """Return the peer ids of a site's nodes, each with the key that signs for it: the host key of the site."""
-    try:
-        key = decode_did_key(peer.did)
-    except InvalidDidError:
-        return {}
-    node_ids = (peer.record or {}).get("peers") or {}
-    return {key.peer_id(): key, **dict.fromkeys(map(str, node_ids), key)}
+from node.peers.selectors.machines import MachineNames, qualify_machine_name
+from node.selectors import find_node
 
 
 def upsert_remote_node(peer: Peer, peer_id: str, handle: Handle, location: Mapping[str, str]) -> Node:
@@ -48,28 +37,20 @@ def resolve_any_site_node(text: str) -> Node:
 
     A node that has never bid gets its row from the signed record of its site. Raise Refusal if there is none.
     """
-    if (node := find_node(Node.known.all(), text)) and node.site:
+    node = find_node(Node.known.all(), text)
+    if node and (not node.site or node.name != text):
         return node
-    try:
-        return node_named(text)
-    except Refusal as refusal:
-        matches = [
-            (peer, peer_id, did)
-            for peer in Peer.objects.filter(blocked_at=None)
-            for peer_id, did in ((peer.record or {}).get("peers") or {}).items()
-            if text == peer_id or (did == peer.did and text in (peer.name, peer.did))
-        ]
-        if len(matches) != 1:
-            refusal.detail = (
-                f"{len(matches) or 'no'} nodes of this site or of others are called {text[:200]!r}"
-            )
-            refusal.hint += f", and {DMS} peers list the other sites"
-            raise
-    peer, peer_id, did = matches[0]
+    place = MachineNames().require_place(text)
+    if node and node.peer_id in place.peer_ids:
+        return node
+    peer_id = place.peer_ids[0]
+    if node := Node.known.filter(peer_id=peer_id, site__in=("", place.site)).first():
+        return node
+    peer = Peer.objects.get(did=place.site)
+    did = ((peer.record or {}).get("peers") or {}).get(peer_id, peer.did)
     if (key := decode_did_key(did)).peer_id() != peer_id:
         raise Refusal("bad_record", f"{peer} lists the node {peer_id} with the key of another", status=409)
-    node = Node.known.filter(peer_id=peer_id).first()
-    return upsert_remote_node(peer, peer_id, Handle(key, did), node.location if node else {})
+    return upsert_remote_node(peer, peer_id, Handle(key, did), {})
 
 
 def choose_remote_node_name(peer: Peer, peer_id: str) -> str:
@@ -77,7 +58,7 @@ def choose_remote_node_name(peer: Peer, peer_id: str) -> str:
     name = peer.name or peer_id[-12:]
     others = Node.known.exclude(peer_id=peer_id).filter(name=name)
     if others.exists() or Peer.objects.exclude(pk=peer.pk).filter(name=name).exists():
-        return f"{name[:51]} {peer_id[-12:]}"
+        return qualify_machine_name(name, peer_id)
     return name
 
 

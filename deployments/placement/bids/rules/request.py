@@ -204,6 +204,7 @@ class RequestedEnsemble:
     part of the message. Nor are `kept_ports`: the node, ensemble node and port for each that its instances keep.
     `outdated` has the member `Outdated` for each other site with instances that give way.
     `beside_others`: the ensemble has further nodes, which have their places; it is not part of the message either.
+    Nor is `site`, the DID of the only site that may bid.
     """
 
     nodes: tuple[RequestedNode, ...]
@@ -214,6 +215,7 @@ class RequestedEnsemble:
     kept_ports: frozenset[tuple[UUID, str, int]] = frozenset()
     outdated: Mapping[str, OutdatedThere] = field(default_factory=dict)
     beside_others: bool = field(default=False, compare=False)
+    site: str = ""
 
     @classmethod
     def from_ensemble(cls, ensemble: Ensemble, names: Sequence[str] | None = None) -> RequestedEnsemble:
@@ -234,6 +236,7 @@ class RequestedEnsemble:
             parse_offered_price(ensemble.metadata),
             compute_max_duration_s(ensemble),
             beside_others=len(nodes) < len(ensemble.nodes),
+            site=ensemble.site,
         )
 
     def with_required_feature(self, feature: str) -> RequestedEnsemble:

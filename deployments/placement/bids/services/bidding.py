@@ -13,6 +13,7 @@ from typing import Any
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
+from capabilities.selectors import get_site_identity
 from deployments.placement.bids.rules.request import (
     RequestedEnsemble,
     RequestedNode,
@@ -38,6 +39,7 @@ from node.machine.rules.hardware import UsageDocument
 from node.machine.services.capacity import CapacityChecker
 from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node
+from node.peers.selectors.names import get_site_name
 
 __all__ = [
     "compute_demand",
@@ -110,6 +112,9 @@ def _check_requested_nodes(
     reasons_by_node = {}
     for requested_node in requested.for_node(node.pk).nodes:
         reasons = _check_constraints(node, requested_node, requested.excluded, owner)
+        if requested.site and requested.site != get_site_identity().did:
+            text = f"it may run only at {get_site_name(requested.site)}"
+            reasons += (Reason("peer", text, "site", hint="choose another site, or none"),)
         reasons += preferences.list_refusal_reasons(requested_node)
         reasons += fitting.list_shortages(
             requested_node.parts,
@@ -160,7 +165,7 @@ def _check_constraints(
                 f"nodes.{requested_node.name}.peer",
                 needed=requested_node.peer,
                 available=node.peer_id,
-                hint="remove `peer`, or give the peer id of a node that is connected",
+                hint="remove `peer`, or name a machine that is connected",
             )
         )
     if unfit := requested_node.unfit.get(node.peer_id):

@@ -45,6 +45,7 @@ from deployments.remote.rules.offline import OFFLINE_SINCE
 from deployments.rules import states
 from deployments.rules.paths import COMMIT, PART
 from deployments.rules.reasons import ReasonLine, build_reason_line, fill_reason_fields
+from deployments.spec.ensemble.model import Ensemble
 from node.capability.rules.money import parse_money_or_none
 from node.capability.rules.preferences import get_offline_limit_s
 from node.machine.rules.hardware import UsageDocument
@@ -54,9 +55,10 @@ from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing
+from node.peers.selectors.machines import map_peer_signing_keys
 from node.peers.selectors.names import SiteNames, get_site_name
 from node.peers.services.host import is_p2p_host_up
-from node.peers.services.remote_nodes import map_peer_signing_keys, upsert_remote_node
+from node.peers.services.remote_nodes import upsert_remote_node
 
 REQUEST = "/dms/deployment/request"
 COLLECT = "workers.tasks.rounds.collect"
@@ -235,7 +237,7 @@ def select_sites_for_bids(
     providers = ContractProviders(requested.contracts)
     for peer in peers:
         ids = set(map_peer_signing_keys(peer))
-        if "" not in pins and not pins & ids:
+        if requested.site not in ("", peer.did) or ("" not in pins and not pins & ids):
             continue
         if ids <= requested.excluded:
             if report_excluded:
@@ -321,11 +323,14 @@ def record_site_bids(request: BidRequest, peer: Peer, document: Any) -> None:
     problems: list[str] = []
     names = {item["V1"]["NodeID"]: item["V1"].get("Peer", "") for item in request.request["Request"]}
     keys, providers = map_peer_signing_keys(peer), ContractProviders(parse_contract_dids(request.request))
-    nodes = load_version_ensemble(request.deployment.version_id).nodes if request.deployment else {}
-    restoring = {name for name, spec in nodes.items() if spec.restores}
+    ensemble = load_version_ensemble(request.deployment.version_id) if request.deployment else Ensemble()
+    restoring = {name for name, spec in ensemble.nodes.items() if spec.restores}
     bid_documents = document.get("Bids") if isinstance(document, dict) else None
     if not isinstance(bid_documents, list):
         problems.append("its answer has no list of bids")
+        bid_documents = []
+    elif ensemble.site not in ("", peer.did):  # it may have heard of the request by gossip
+        problems.append("the ensemble is tied to another site")
         bid_documents = []
     for item in bid_documents[: len(names) * NUMBERS.peer_addresses_max]:
         try:

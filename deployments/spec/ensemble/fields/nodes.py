@@ -165,7 +165,7 @@ class NodeSpec(Spec):
         "ports led to allocations",
     )
     location: LocationSpec | None = declare_field(field_types.nested_record(LocationSpec), "where")
-    peer: str = declare_field(field_types.text(), "the peer id of the one machine it may be on")
+    peer: str = declare_field(field_types.text(), "the name or peer id of the one machine it may be on")
     redundancy: int = declare_field(
         field_types.number(0, MAX_REDUNDANCY), "how many standbys are kept prepared on other machines"
     )

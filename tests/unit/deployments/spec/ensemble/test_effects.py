@@ -37,6 +37,7 @@ ACTED_ON = {
     "hours": ("deployments/lifecycle/version/hours.py", "timing.hours"),
     "egress": ("deployments/access/firewall/selectors.py", "ensemble.egress"),
     "spread": ("deployments/placement/services/choice.py", "ensemble.spread"),
+    "site": ("deployments/placement/bids/rules/request.py", "ensemble.site"),
     "spread_evenly": ("deployments/spec/ensemble/replica_expansion.py", "ensemble.spread_evenly"),
     "weights": ("deployments/placement/services/choice.py", "ensemble.weights"),
     "volumes": ("deployments/spec/ensemble/fields/volumes.py", "roots"),

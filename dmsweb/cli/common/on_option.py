@@ -1,0 +1,25 @@
+"""The option `--on`, which becomes the field `On` of a request."""
+
+from __future__ import annotations
+
+import click
+
+
+def _reject_empty_name(context: click.Context, option: click.Parameter, name: str | None) -> str:
+    # An unset shell variable must not let the work run anywhere.
+    if name is not None and not name.strip():
+        raise click.BadParameter("the name is empty; give one that `machines` lists")
+    return name or ""
+
+
+on_option = click.option(
+    "--on",
+    metavar="NAME",
+    callback=_reject_empty_name,
+    help="Run only on this machine, or on the machines of this site, as `machines` names them.",
+)
+
+
+def build_on_field(on: str) -> dict[str, str]:
+    """Return the field of a request for `--on`. Sites before release 0.5 refuse it, and so run nothing."""
+    return {"On": on} if on else {}
