@@ -6,10 +6,13 @@ from __future__ import annotations
 import os
 import socket
 import sys
+from importlib import import_module
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 from celery import Celery
+from celery.loaders.app import AppLoader
 from celery.signals import beat_init, celeryd_init
 from click import Option
 from django.conf import settings
@@ -24,10 +27,17 @@ os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
 # Celery would run Django's checks and ignore what they find. They load every page and form, and a worker serves none.
 os.environ.setdefault("CELERY_SKIP_CHECKS", "1")
 
-# Celery puts the working directory first on the import path, where a user's `deployments.py` would replace a package.
-# It stays as the last entry: `celery -A dmsweb` needs it in a checkout, and Celery would otherwise add it again.
-_import_path = [*sys.path, str(Path.cwd())]
-app = Celery("dmsweb", task_cls="workers.runtime.shutdown:Task")
+
+class Loader(AppLoader):
+    """Imports task modules without the working directory, which may hold anybody's Python files."""
+
+    def import_from_cwd(self, module: str, imp: object = None, package: str | None = None) -> ModuleType:
+        return import_module(module, package)
+
+
+# Celery's support for Django adds the working directory, too. `celery -A dmsweb` needs only the project's folder.
+_import_path = [*sys.path, str(Path(__file__).parents[1])]
+app = Celery("dmsweb", loader="dmsweb.celery:Loader", task_cls="workers.runtime.shutdown:Task")
 sys.path[:] = _import_path
 app.config_from_object("django.conf:settings", namespace="CELERY")
 app.conf.update(

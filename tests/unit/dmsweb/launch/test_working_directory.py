@@ -14,8 +14,9 @@ pytestmark = pytest.mark.slow
 LOAD_WORKER = "from dmsweb.celery import app; app.loader.import_default_modules()"
 
 
-def test_files_in_the_working_directory_replace_no_module(tmp_path):
-    for name in ("deployments", "docker"):
+def test_files_in_the_working_directory_are_never_imported(tmp_path):
+    # Libraries try the last two, which are not installed.
+    for name in ("deployments", "docker", "paramiko", "simplejson"):
         (tmp_path / f"{name}.py").write_text(f"raise SystemExit('imported {name}.py')")
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     command = [sys.executable, "-P", "-c", LOAD_WORKER]
