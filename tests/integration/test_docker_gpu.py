@@ -133,3 +133,41 @@ def test_image_for_a_newer_cuda_is_refused_or_warned_of(rig, docker_client, tmp_
         assert output == "1\n" and "some need a newer driver" in " ".join(execution.notes)
     finally:
         docker_client.images.remove("dms-test/newer:1", force=True)
+
+
+def test_kept_container_under_wsl2_follows_its_new_card(rig, tmp_path, monkeypatch):
+    monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
+    rig.docker.driver = nvidia.NvidiaDriver.from_root(Simulation(tmp_path, MACHINES["WSL2"]).root)
+    script = "echo $CUDA_VISIBLE_DEVICES >> /cards; cat /cards"
+    for attempt, uuid in enumerate(UUIDS, 1):
+        card = {"vendor": "NVIDIA", "uuid": uuid}
+        _, output = rig.run(
+            "sh", "-c", script, gpus=(card,), params={"keep_container": True}, attempt=attempt
+        )
+    assert output.split() == list(UUIDS)
+
+
+def test_kept_container_resumes_after_its_tag_moved_to_a_newer_cuda(
+    rig, docker_client, tmp_path, monkeypatch
+):
+    require("root")
+    monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
+    rig.docker.driver = emulated(tmp_path, real=True)
+    rig.run("true")  # builds the base image
+    card = {"vendor": "NVIDIA", "uuid": UUIDS[1], "driver": "1.2", "cuda": "12.4"}
+    params = {"image": "dms-test/moving:1", "keep_container": True}
+    script = "echo $CUDA_VERSION >> /versions; cat /versions"
+    images = []
+    try:
+        for attempt, cuda in enumerate(("12.4.1", "13.0.0"), 1):
+            source = docker_client.containers.create(
+                "dms.local/base:1", "true", environment=[f"CUDA_VERSION={cuda}"]
+            )
+            images.append(source.commit("dms-test/moving", "1"))
+            source.remove()
+            _, output = rig.run("sh", "-c", script, gpus=(card,), params=params, attempt=attempt)
+        assert output.split() == ["12.4.1", "12.4.1"]
+    finally:
+        rig.clean(docker_client)
+        for image in images:
+            image.remove(force=True)

@@ -174,13 +174,16 @@ class ContainerLaunch:
         if not self._request.workload.keep_container or self._request.attempt <= 1:
             return PreviousContainer()
         with self._engine.translate_errors("looking for the container of the attempt before"):
-            labels = {} if self._unstartable else self._build_document()["Labels"]
-            inherited = self._resumptions.take_over(self._request, labels)
+            inherited = self._resumptions.take_over(self._request, self._build_labels_for_image)
         self._files_lost |= inherited.lost
         if inherited.source:
-            self._request, self._image_id = replace(self._request, image_id=inherited.source["Image"]), ""
             self.carried = True
         return inherited
+
+    def _build_labels_for_image(self, image_id: str) -> Mapping[str, str]:
+        """Switch to the image of the kept container, whose tag may have moved, and return this attempt's labels."""
+        self._request, self._image_id = replace(self._request, image_id=image_id), ""
+        return {} if self._unstartable else self._build_document()["Labels"]
 
     def _require_checked_image(self, container: str) -> None:
         """Refuse another image than the checked one: somebody's private pull may have taken its name meanwhile."""
@@ -330,7 +333,9 @@ class ContainerLaunch:
                 request, "" if self._attached else network, self._bind_address, surroundings.host_config
             )
             binds = document["HostConfig"].get("Binds", ())
-            document["Labels"][provision.KEPT_EXTRAS] = digest_extras([*proxies, *binds])
+            # Under WSL2 all cards have one device file, so the fingerprint does not tell them apart.
+            cards = nvidia.list_device_ids(nvidia_gpus) if self._driver.is_wsl else []
+            document["Labels"][provision.KEPT_EXTRAS] = digest_extras([*proxies, *binds, *cards])
         if warnings := [
             *describe_missing_limits(lacks),
             *provision.describe_adjusted_options(request, surroundings),

@@ -51,7 +51,7 @@ GO_FOLDER = 1 << 31
 DOCKER_SHM_BYTES = 64 << 20
 # The label of a container that further attempts may use, with the fingerprint of what it was created for.
 KEPT = f"{LABEL}.kept"
-# A digest of its proxies and relabelled binds. Earlier releases had neither, so it is no part of the fingerprint.
+# A digest of its proxies, relabelled binds and WSL2 cards. The fingerprint must stay that of earlier releases.
 KEPT_EXTRAS = f"{LABEL}.kept-extras"
 # The executor in the labels of a container that never starts, such as one through which files are copied.
 HELPER_EXECUTOR = "none"

@@ -136,9 +136,12 @@ class Resumptions:
                 document["State"] = {"Status": "created"}
         return document
 
-    def take_over(self, request: ExecutionRequest, labels: Mapping[str, str]) -> PreviousContainer:
-        """Give the execution the container that ran last if it has the digests in `labels`, and otherwise its files.
+    def take_over(
+        self, request: ExecutionRequest, build_labels: Callable[[str], Mapping[str, str]]
+    ) -> PreviousContainer:
+        """Give the execution the container that ran last if its digests still fit, and otherwise its files.
 
+        `build_labels` gets the id of that container's image, and returns the labels with the required digests.
         Remove the allocation's other containers. One that never started may have only a part of the files.
         """
         name, containers = (
@@ -164,6 +167,7 @@ class Resumptions:
         if last["State"] in ("running", "paused", "stopping"):
             client.stop(last["Id"], timeout=0)  # its attempt was given up while the node was lost
         container = client.inspect_container(last["Id"])
+        labels = build_labels(container["Image"])
         if any(last["Labels"].get(label, "") != labels.get(label) for label in (KEPT, KEPT_EXTRAS)):
             return PreviousContainer(source=container)
         self._rename(container, request.execution_id)
