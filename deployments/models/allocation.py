@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import TypeAlias
 
 from django.db import models
@@ -334,6 +335,11 @@ class Allocation(Recorded):
     def paused(self) -> bool:
         """Whether it was evicted, and waits for its machine."""
         return states.is_paused(self.desired, self.status, evicted=bool(self.evicted))
+
+    @property
+    def end_known_at(self) -> datetime | None:
+        """When this site learned that the instance has ended; see `END_KNOWN_AT`."""
+        return self.end_reported_at or self.ended_at
 
     @property
     def restarting(self) -> bool:

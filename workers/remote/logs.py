@@ -133,9 +133,7 @@ def has_complete_log(allocation: Allocation) -> bool:
 
 def is_log_pending(allocation: Allocation, now: datetime) -> bool:
     """Say whether the log of an allocation that has ended on another site is still on its way."""
-    recent = (allocation.end_reported_at or allocation.ended_at or now) > now - timedelta(
-        seconds=NUMBERS.remote_logs_late_s
-    )
+    recent = (allocation.end_known_at or now) > now - timedelta(seconds=NUMBERS.remote_logs_late_s)
     return bool(allocation.node.site and allocation.attempt) and recent and not has_complete_log(allocation)
 
 

@@ -189,8 +189,7 @@ def has_pending_results(allocation: Allocation, now: datetime) -> bool:
         or not allocation.attempt
         or allocation.status not in states.ALLOCATION_TERMINAL
         or not (is_sibling_node(allocation.node) or load_allocation_site(allocation))
-        or (allocation.end_reported_at or allocation.ended_at or now)
-        < now - timedelta(seconds=NUMBERS.results_late_s)
+        or (allocation.end_known_at or now) < now - timedelta(seconds=NUMBERS.results_late_s)
     ):
         return False
     folder = get_attempt_folder(allocation, allocation.attempt)
