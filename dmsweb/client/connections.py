@@ -14,6 +14,7 @@ from urllib.request import getproxies, proxy_bypass
 from urllib3 import PoolManager, ProxyManager, exceptions
 from urllib3.util import make_headers, parse_url
 
+from capabilities.rules.certificate_pins import PIN_MARK, PinMismatchError, PinnedContext
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 
@@ -21,6 +22,8 @@ Params = Mapping[str, Any]
 CHUNK_BYTES = 1 << 16
 # Logs and uploads run in several threads.
 KEPT_CONNECTIONS = 20
+CERTIFICATE_CHANGED = "certificate_changed"
+CERTIFICATE_UNTRUSTED = "certificate_untrusted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +57,17 @@ def encode_query(params: Params) -> str:
     return f"?{query}" if query else ""
 
 
+def locate_authorities() -> tuple[str | None, str | None]:
+    """Return the file or the folder with the trusted certificate authorities."""
+    if file := os.environ.get("SSL_CERT_FILE"):
+        return file, None
+    if folder := os.environ.get("SSL_CERT_DIR"):
+        return None, folder
+    import certifi  # the home's own site needs no time for this
+
+    return certifi.where(), None
+
+
 def create_connection_pool(url: str, trust: ssl.SSLContext | bool, *, direct: bool) -> PoolManager:
     """Return a pool for the site at `url`. Unless `direct`, it uses the proxy that the environment names."""
     options: dict[str, Any] = {"retries": False, "maxsize": KEPT_CONNECTIONS}
@@ -61,14 +75,11 @@ def create_connection_pool(url: str, trust: ssl.SSLContext | bool, *, direct: bo
         options["ssl_context"] = trust
         if not trust.check_hostname:
             options["assert_hostname"] = False
-    elif file := os.environ.get("SSL_CERT_FILE"):
-        options["ca_certs"] = file
-    elif folder := os.environ.get("SSL_CERT_DIR"):
-        options["ca_cert_dir"] = folder
     else:
-        import certifi  # the home's own site needs no time for this
-
-        options["ca_certs"] = certifi.where()
+        options["ca_certs"], options["ca_cert_dir"] = locate_authorities()
+    if isinstance(trust, PinnedContext):
+        # Without the fingerprint, urllib3 prints a warning about an unverified connection.
+        options |= {"assert_fingerprint": trust.pin, "cert_reqs": ssl.CERT_REQUIRED}
     site, proxies = parse_url(url), {} if direct else getproxies()
     proxy_url = proxies.get(site.scheme or "") or proxies.get("all")
     if not proxy_url or proxy_bypass(f"{(site.host or '').strip('[]')}:{site.port or ''}"):
@@ -78,6 +89,24 @@ def create_connection_pool(url: str, trust: ssl.SSLContext | bool, *, direct: bo
     return ProxyManager(proxy.url, proxy_headers=login, **options)
 
 
+def translate_certificate_error(error: ssl.SSLCertVerificationError, url: str) -> Refusal:
+    """Return the refusal for a certificate that failed its check. That of a changed one has its `fingerprint`."""
+    if isinstance(error, PinMismatchError):
+        return Refusal(
+            CERTIFICATE_CHANGED,
+            f"the certificate of {url} has the fingerprint {error.fingerprint}, but {error.pin} is expected. "
+            "Either the site has a new certificate, or somebody intercepts the connection",
+            hint=f"ask the site's administrator for its current login link, and use that for {DMS} login or DMS_URL",
+            fingerprint=error.fingerprint,
+        )
+    return Refusal(
+        CERTIFICATE_UNTRUSTED,
+        f"the certificate of {url} is not trusted: {getattr(error, 'verify_message', error)}",
+        hint=f"if it is self-signed, run {DMS} login {url}, or end the address in {PIN_MARK}FINGERPRINT; "
+        "for an authority of your own, set SSL_CERT_FILE",
+    )
+
+
 def translate_http_error(error: exceptions.HTTPError, url: str) -> Refusal:
     """Return the refusal for a failed exchange with the site at `url`."""
     cause: BaseException = error
@@ -85,6 +114,8 @@ def translate_http_error(error: exceptions.HTTPError, url: str) -> Refusal:
         (argument for argument in cause.args if isinstance(argument, Exception)), None
     ):
         cause = inner
+    if isinstance(cause, ssl.SSLCertVerificationError) and not isinstance(error, exceptions.ProxyError):
+        return translate_certificate_error(cause, url)
     if isinstance(cause, TimeoutError):
         return Refusal("timed_out", f"{url} did not answer in time", hint=f"{DMS} status shows its state")
     if isinstance(cause, ConnectionRefusedError):

@@ -14,17 +14,18 @@ FILE = "login.json"
 
 @dataclass(frozen=True, slots=True)
 class SavedLogin:
-    """A site on another machine, and the API token for it."""
+    """A site on another machine, the API token for it, and the fingerprint of its certificate if that is pinned."""
 
     url: str
     token: str
+    pin: str = ""
 
     @classmethod
     def load(cls, home: Home) -> SavedLogin | None:
         """Return the saved login, or None."""
         try:
             document = json.loads(_get_login_path(home).read_text(encoding="utf-8"))
-            return cls(str(document["url"]), str(document["token"]))
+            return cls(str(document["url"]), str(document["token"]), str(document.get("pin", "")))
         except (OSError, ValueError, KeyError, TypeError):
             return None
 
@@ -32,6 +33,13 @@ class SavedLogin:
     def delete(home: Home) -> None:
         """Delete the saved login."""
         _get_login_path(home).unlink(missing_ok=True)
+
+    def matches_link(self, link: str) -> bool:
+        """Return whether the token may go to `link`. A link with another fingerprint may lead to another server."""
+        from capabilities.rules.certificate_pins import split_pinned_link  # loads ssl
+
+        address, pin = split_pinned_link(link)
+        return address == self.url and pin in ("", self.pin)
 
     def save(self, home: Home) -> None:
         """Write the login so that only this user can read it."""

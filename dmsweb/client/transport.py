@@ -6,6 +6,7 @@ It uses urllib3, because httpx would double the time that Python needs to load a
 from __future__ import annotations
 
 import ssl
+import threading
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -18,18 +19,22 @@ from urllib3 import BaseHTTPResponse, PoolManager, Timeout
 from urllib3.exceptions import HTTPError, LocationParseError, ProtocolError
 from urllib3.util import Url, parse_url
 
+from capabilities.rules.certificate_pins import build_pinned_context, split_pinned_link
 from capabilities.rules.product import DMS, MANAGE
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs import frames
 from deployments.access.logs.frames import Frame
 from dmsweb.client.connections import (
+    CERTIFICATE_UNTRUSTED,
     CHUNK_BYTES,
     Params,
     RequestBody,
     create_connection_pool,
     encode_query,
+    locate_authorities,
     translate_http_error,
 )
+from dmsweb.client.saved_login import SavedLogin
 from dmsweb.home import Home
 from dmsweb.launch.processes.members import list_site_urls
 from node.actors.rules.impact import ASK, CONFIRM_HEADER
@@ -62,25 +67,34 @@ class SiteRefusal(Refusal):
 
 @dataclass(slots=True)
 class Transport:
-    """An HTTP client of one site. `local` is true for the site of this home."""
+    """An HTTP client of one site, which threads may share.
+
+    `local` is true for the site of this home. `pin` is the fingerprint of the only certificate to accept.
+    """
 
     url: str
-    token: str
+    token: str = field(repr=False)
     local: bool
     home: Home
+    pin: str = ""
     _http: PoolManager | None = field(default=None, repr=False)
+    _lock: threading.Lock = field(default_factory=threading.Lock, repr=False, compare=False)
 
     @classmethod
     def connect(cls, home: Home, url: str = "", token: str = "") -> Transport:
         """Return the client of `url`, or of the home's own site if `url` is empty.
 
+        `url` may end in a pin; otherwise that of the saved login applies, if it is for this address.
         Raises Refusal if there is no token or the home's site does not run.
         """
         if url:
             if not token:
                 raise Refusal("no_token", f"{url} needs a token", hint="give --token TOKEN or set DMS_TOKEN")
             _validate_url_and_token(url, token)
-            return cls(url.rstrip("/"), token, False, home)
+            url, pin = split_pinned_link(url)
+            if not pin and (saved := SavedLogin.load(home)) and saved.url == url:
+                pin = saved.pin
+            return cls(url, token, False, home, pin)
         try:
             urls = list_site_urls(home)
         except PermissionError as error:
@@ -108,6 +122,8 @@ class Transport:
     @property
     def trust(self) -> ssl.SSLContext | bool:
         """The trusted certificates; for the home's own site also its self-signed one."""
+        if self.pin:
+            return build_pinned_context(self.pin)
         if self.local and self.url.startswith("http://"):
             # Plain HTTP needs no certificate, and loading the machine's certificates takes longer than a call.
             return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -119,12 +135,20 @@ class Transport:
         context.check_hostname = False
         return context
 
+    def build_tls_context(self) -> ssl.SSLContext:
+        """Return the context for a WebSocket, which trusts the same certificates as HTTP requests do."""
+        if isinstance(trust := self.trust, ssl.SSLContext):
+            return trust
+        file, folder = locate_authorities()
+        return ssl.create_default_context(cafile=file, capath=folder)
+
     @property
     def http(self) -> PoolManager:
         """The HTTP connections. They use a proxy from the environment only for other sites."""
-        if self._http is None:
-            self._http = create_connection_pool(self.url, self.trust, direct=self.local)
-        return self._http
+        with self._lock:
+            if self._http is None:
+                self._http = create_connection_pool(self.url, self.trust, direct=self.local)
+            return self._http
 
     def call(
         self,
@@ -284,7 +308,7 @@ class Transport:
             yield
         except HTTPError as error:
             refusal = translate_http_error(error, self.url)
-            down = self.local and refusal.code in ("connection_refused", "unreachable")
+            down = self.local and refusal.code in ("connection_refused", "unreachable", CERTIFICATE_UNTRUSTED)
             raise build_site_down_refusal(self.home) if down else refusal from None
 
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import datetime
 import ipaddress
 import socket
+from collections.abc import Iterable, Iterator
 
+import psutil
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -16,10 +18,10 @@ from dmsweb.home import Home, write_private
 YEARS = 10
 
 
-def ensure_certificate(home: Home) -> None:
+def ensure_certificate(home: Home, hosts: Iterable[str] = ()) -> None:
     """Create key and certificate in DMS_HOME/tls unless both exist.
 
-    Peers must learn of a new one before they accept it.
+    A new one names this machine and `hosts`. An existing one stays, because peers and clients have pinned it.
     """
     folder = home.path("tls")
     if (folder / "key.pem").exists() and (folder / "certificate.pem").exists():
@@ -31,12 +33,9 @@ def ensure_certificate(home: Home) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "DMS site")])
     now = datetime.datetime.now(datetime.UTC)
-    hosts: list[x509.GeneralName] = [
-        x509.DNSName("localhost"),
-        x509.DNSName(socket.gethostname()),
-        x509.IPAddress(ipaddress.ip_address("127.0.0.1")),
-        x509.IPAddress(ipaddress.ip_address("::1")),
-    ]
+    names = dict.fromkeys(
+        _iter_subject_names(["localhost", socket.gethostname(), "127.0.0.1", "::1", *hosts])
+    )
     certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
@@ -45,7 +44,7 @@ def ensure_certificate(home: Home) -> None:
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - datetime.timedelta(days=1))
         .not_valid_after(now + datetime.timedelta(days=365 * YEARS))
-        .add_extension(x509.SubjectAlternativeName(hosts), critical=False)
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .sign(key, hashes.SHA256())
     )
@@ -54,3 +53,27 @@ def ensure_certificate(home: Home) -> None:
     )
     write_private(folder / "key.pem", private.decode())
     write_private(folder / "certificate.pem", certificate.public_bytes(serialization.Encoding.PEM).decode())
+
+
+def _iter_subject_names(hosts: Iterable[str]) -> Iterator[x509.GeneralName]:
+    """Yield the certificate's entries for names and addresses. A wildcard address stands for those of the machine."""
+    for host in hosts:
+        try:
+            address = ipaddress.ip_address(host.strip("[]"))
+        except ValueError:
+            if host.isascii() and host[:1].isalnum():  # not the patterns of ALLOWED_HOSTS
+                yield x509.DNSName(host)
+            continue
+        if address.is_unspecified:
+            yield from _iter_interface_addresses()
+        else:
+            yield x509.IPAddress(address)
+
+
+def _iter_interface_addresses() -> Iterator[x509.IPAddress]:
+    for entries in psutil.net_if_addrs().values():
+        for entry in entries:
+            if entry.family in (socket.AF_INET, socket.AF_INET6):
+                address = ipaddress.ip_address(entry.address)
+                if not address.is_link_local:
+                    yield x509.IPAddress(address)

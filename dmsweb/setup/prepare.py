@@ -72,7 +72,7 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
     with guard_schema_upgrade(progress):
         migrate_if_needed(progress, verbosity)
         if settings.DMS_TLS_SELF:
-            ensure_certificate(home)
+            ensure_certificate(home, [os.environ.get("DMS_BIND", ""), *settings.ALLOWED_HOSTS])
         record_postgresql_database(home, settings.DATABASES["default"])
         key, first_start = ensure_node_key(progress)
         node = ensure_node(key, socket.gethostname(), os.environ.get("DMS_SITE_NAME", ""))

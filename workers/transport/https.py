@@ -6,7 +6,6 @@ verified, redirections are not followed, and unencrypted HTTP leaves this machin
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
 import re
@@ -20,7 +19,8 @@ from typing import Any
 import httpx
 
 from capabilities.config.numbers import NUMBERS
-from node.peers.rules.addresses import PIN_MARK, validate_site_url
+from capabilities.rules.certificate_pins import PIN_MARK, build_pinned_context
+from node.peers.rules.addresses import validate_site_url
 from node.peers.rules.delivery import (
     DeliveryStep,
     RefusedThere,
@@ -30,53 +30,6 @@ from node.peers.rules.delivery import (
     is_unknown_host_error,
 )
 from node.workers.stopping import shut_down_socket_on_stop
-
-
-class PinnedContext(ssl.SSLContext):
-    """Accepts exactly one certificate, whatever name or authority it contains."""
-
-    pin: str
-
-    def wrap_socket(self, *args: Any, **options: Any) -> ssl.SSLSocket:
-        """Do the TLS handshake and check the certificate before any data is sent."""
-        link = super().wrap_socket(*args, **options)
-        try:
-            self.check(link.getpeercert(binary_form=True))
-        except ssl.SSLCertVerificationError:
-            link.close()
-            raise
-        return link
-
-    def check(self, certificate: bytes | None) -> None:
-        """Raise SSLCertVerificationError unless this is the certificate."""
-        fingerprint = hashlib.sha256(certificate or b"").hexdigest()
-        if fingerprint != self.pin:
-            raise ssl.SSLCertVerificationError(
-                f"its certificate is {fingerprint[:16]}.., the one in its signed record is {self.pin[:16]}..; "
-                "a new certificate is accepted as soon as a newer record of the site names it"
-            )
-
-
-class PinnedObject(ssl.SSLObject):
-    """The TLS connection of an event loop, which does not use `wrap_socket`. It makes the same check."""
-
-    def do_handshake(self) -> None:
-        """Do the TLS handshake and check the certificate before any data is sent."""
-        super().do_handshake()
-        assert isinstance(self.context, PinnedContext)
-        self.context.check(self.getpeercert(binary_form=True))
-
-
-def build_pinned_context(pin: str) -> PinnedContext:
-    """Return a context for the certificate whose SHA-256 in hex is `pin`."""
-    context = PinnedContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.pin = pin
-    context.sslobject_class = PinnedObject
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    return context
-
 
 BANDWIDTH_FIRST_BYTES = 16_384
 # Error numbers of the system. The words after them say the same.

@@ -11,8 +11,8 @@ from typing import Any
 
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PublicKey
+from capabilities.rules.certificate_pins import PIN_MARK
 from node.actors.rules.handle import Handle
-from node.peers.rules.addresses import PIN_MARK
 from node.peers.rules.delivery import ResponseBytes
 from node.peers.rules.multiaddr import extract_peer_id, multiaddr_check
 from workers.p2p.control import HostControlClient

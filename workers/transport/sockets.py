@@ -17,9 +17,10 @@ from websockets.exceptions import InvalidHandshake, InvalidStatus, InvalidURI
 from websockets.sync import client as blocking
 from websockets.typing import Origin
 
+from capabilities.rules.certificate_pins import PIN_MARK
 from capabilities.rules.refusal import Refusal
 from deployments.access.worker_interfaces import OpenFailedError
-from node.peers.rules.addresses import PIN_MARK, validate_site_url
+from node.peers.rules.addresses import validate_site_url
 from node.peers.rules.multiaddr import is_multiaddr
 from workers.p2p.control import SOCKET, HostControlClient
 from workers.transport.https import build_site_tls_context, is_plain_http_allowed

@@ -334,7 +334,7 @@ def cli_command(
 def use_saved_login(session: Session) -> None:
     """Use the site of `login`, unless another one is named."""
     saved = SavedLogin.load(session.home)
-    if saved is not None and session.url.rstrip("/") in ("", saved.url):
+    if saved is not None and (not session.url or saved.matches_link(session.url)):
         session.url, session.token = saved.url, session.token or saved.token
 
 

@@ -19,7 +19,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.worker_interfaces import OpenFailedError
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.terminal import connect_site_websocket
+from dmsweb.cli.deployment.terminal import build_websocket_refusal, connect_site_websocket
 from workers.streams.connection.socket import SocketCarrier
 from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
 from workers.streams.connection.transport import open_carried_transport
@@ -125,7 +125,7 @@ class ForwardTarget:
                 await open_carried_transport(SocketCarrier(socket), protocol, held_s=NUMBERS.visit_wake_s)
             )
         except (InvalidHandshake, InvalidURI, OSError, TimeoutError) as error:
-            text = f"no connection to {self.session.client.url}: {error}; a proxy before it must allow WebSockets"
+            text = build_websocket_refusal(self.session.client, error).detail_with_hint
             raise OpenFailedError("unreachable", text) from None
 
 

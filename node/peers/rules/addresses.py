@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Self, TypedDict
@@ -11,6 +10,7 @@ from urllib.parse import urlsplit
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import InvalidDidError, decode_did_key, encode_did_key
 from capabilities.key.rules.keys import PrivateKey
+from capabilities.rules.certificate_pins import PIN_MARK, PIN_PATTERN
 from capabilities.rules.gojson import (
     InvalidJsonError,
     dumpb,
@@ -28,9 +28,7 @@ from node.peers.rules.multiaddr import extract_peer_id, is_multiaddr, multiaddr_
 
 _PREFIX = b"dms:address:"
 _FIELDS = frozenset({"did", "name", "peers", "addresses", "issued", "exp", "sig", "tls"})
-_PIN = re.compile("[0-9a-f]{64}")
 _ADDRESS_MAX, _NAME_MAX, _AHEAD_NS = 500, 64, 600 * 1_000_000_000
-PIN_MARK = "#sha256="
 HINT = "write for example https://dms.example.org or, on this machine, http://127.0.0.1:8765"
 
 
@@ -190,7 +188,7 @@ def validate_certificate_pin(value: Any) -> str:
     """Return the fingerprint of a certificate, empty when there is none; InvalidJsonError when it is not valid."""
     if value is None or value == "":
         return ""
-    if not isinstance(value, str) or not _PIN.fullmatch(value):
+    if not isinstance(value, str) or not PIN_PATTERN.fullmatch(value):
         raise InvalidJsonError("tls is not a SHA-256 in hex", "64 characters of 0-9 and a-f")
     return value
 

@@ -31,12 +31,16 @@ class Command(SiteCommand, runserver.Command):
     port: str
     _server: uvicorn.Server | None = None
 
+    @property
+    def _bind(self) -> str:
+        return "0.0.0.0" if self.addr == "0" else self.addr
+
     def run(self, **options: Any) -> None:
         """Serve until a signal or a change of the code."""
         # what it raises ends the command; within the reloader it would end only a thread
         find_transient_setup_problem()
         if settings.DMS_TLS_SELF:
-            ensure_certificate(settings.DMS_HOME)
+            ensure_certificate(settings.DMS_HOME, [self._bind, *settings.ALLOWED_HOSTS])
         autoreload.autoreload_started.connect(_watch_static)
         self._ended = threading.Event()
         try:
@@ -50,7 +54,7 @@ class Command(SiteCommand, runserver.Command):
     def inner_run(self, *args: Any, **options: Any) -> None:
         """Check the site, and run the server."""
         autoreload.raise_last_exception()
-        bind, port = "0.0.0.0" if self.addr == "0" else self.addr, int(self.port)
+        bind, port = self._bind, int(self.port)
         try:
             listener = open_listener(bind, port)
         except (StartupError, OverflowError) as error:

@@ -119,7 +119,7 @@ def test_the_own_site_must_show_the_certificate_of_the_home(home, tmp_path):
 def test_another_site_needs_a_trusted_certificate(home):
     with (
         serving(home) as server,
-        pytest.raises(Refusal, match="cannot be reached: .*CERTIFICATE_VERIFY_FAILED"),
+        pytest.raises(Refusal, match="is not trusted: self.signed"),
     ):
         ask(server.url, home)
 
