@@ -20,8 +20,8 @@ from pathlib import Path
 from bench.result import Result
 from bench.site import BenchSite
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
-from dmsweb.cli.files.upload import upload_path
+from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client.files.upload import upload_path
 from dmsweb.home import Home
 
 LARGE_BYTES, SMALL_FILES, SMALL_BYTES, FOLDERS = 1 << 30, 100_000, 1_000, 1_000

@@ -22,8 +22,8 @@ from deployments.spec.ensemble import units
 from deployments.spec.ensemble.fields.field_types import SIZES
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.translate import Translation, translate_compose
-from dmsweb.cli.files.compose import make_bytes_reader, make_folder_lister, make_text_reader
-from dmsweb.cli.files.uploads import Uploads
+from dmsweb.client.files.compose import make_bytes_reader, make_folder_lister, make_text_reader
+from dmsweb.client.files.uploads import Uploads
 
 TIMEOUT_S, MEMORY_BYTES = 30, 1 << 30
 # Compose would fetch a file that `include` or `extends` names by its address.

@@ -9,7 +9,7 @@ from deployments.spec.translate.notes import ComposeSection, TranslationNotes
 from deployments.spec.translate.ports import read_ports
 from deployments.spec.translate.project.reader import ProjectReader
 from deployments.spec.translate.project.variables import DOTENV, load_project_variables
-from dmsweb.cli.files.compose import make_bytes_reader, translate_compose_files
+from dmsweb.client.files.compose import make_bytes_reader, translate_compose_files
 
 PATTERNS = ("compose.y*ml", "docker-compose.y*ml")
 

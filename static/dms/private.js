@@ -1,4 +1,4 @@
-// Asks before secrets and virtual environments in a folder leave this machine. dmsweb/cli/files/ignore.py has the same names.
+// Asks before secrets and virtual environments in a folder leave this machine. dmsweb/client/files/ignore.py has the same names.
 const PRIVATE = /^(\.venv|\.env(?!\.(example|sample|template)$)(\..+)?)$/;
 const NAMED_MAX = 6;
 

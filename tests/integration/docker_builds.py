@@ -11,7 +11,7 @@ import pytest
 from docker import DockerClient
 
 from deployments.storage.image.rules import derive_image_name
-from dmsweb.cli.files.scan import scan_into_bundle
+from dmsweb.client.files.scan import scan_into_bundle
 from tests.integration.docker_rig import Rig
 from workers.executors.order import ExecutionRequest
 from workers.images.access import OWNER

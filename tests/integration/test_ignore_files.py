@@ -19,8 +19,8 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import FILE
 from deployments.spec.formats.ignore import IgnoreRules
-from dmsweb.cli.files.ignore import make_ignore_file_reader
-from dmsweb.cli.files.scan import TreeScanner
+from dmsweb.client.files.ignore import make_ignore_file_reader
+from dmsweb.client.files.scan import TreeScanner
 
 ROUNDS = int(os.environ.get("DMS_IGNORE_ROUNDS", "60"))
 FOLDERS = ["/".join(steps) for depth in (1, 2, 3) for steps in product(("a", "ab", "tls"), repeat=depth)]

@@ -30,7 +30,7 @@ from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.storage.files.services import get_upload_store
 from deployments.storage.secret.services import store_secret
-from dmsweb.cli.files.scan import scan_into_bundle
+from dmsweb.client.files.scan import scan_into_bundle
 from node.models import Volume
 from tests.integration.docker_registry import Registry, push, registry
 from tests.integration.docker_rig import wait_for

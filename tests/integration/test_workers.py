@@ -16,8 +16,8 @@ import psycopg
 import pytest
 
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
-from dmsweb.cli.files.upload import upload_path
+from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client.files.upload import upload_path
 from dmsweb.home import Home
 from tests.e2e.test_forward import forwarded, said
 from tests.e2e.working import IMAGE

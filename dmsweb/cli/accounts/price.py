@@ -11,10 +11,10 @@ import click
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.consent import build_machines_field
 from dmsweb.cli.common.on_option import build_on_field
-from dmsweb.cli.common.optional_requests import is_missing_or_forbidden
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client import answers
+from dmsweb.client.optional_requests import is_missing_or_forbidden
 from node.capability.rules.money import ABOVE_LIMIT, InvalidSettingError, Money
 
 PRICE: Final = "/dms/node/deployment/price"

@@ -14,14 +14,8 @@ from typing import Final
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.price import call_with_price_confirmation
-from dmsweb.cli.array.folders import TaskFolders
 from dmsweb.cli.array.options import ArrayOptions
-from dmsweb.cli.array.queries import (
-    build_tasks_table,
-    fetch_array_info,
-    fetch_array_tasks,
-    format_array_progress,
-)
+from dmsweb.cli.array.queries import build_tasks_table
 from dmsweb.cli.common.output import (
     EXIT_DONE,
     EXIT_FAILED,
@@ -31,11 +25,12 @@ from dmsweb.cli.common.output import (
 )
 from dmsweb.cli.common.progress import ERASE, LOG_EVERY_S
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.waiting import sleep_before_next_poll
 from dmsweb.cli.run.watch import EXIT_INTERRUPTED
 from dmsweb.client import answers
+from dmsweb.client.arrays import ENDED, fetch_array_info, fetch_array_tasks, format_array_progress
+from dmsweb.client.files.task_folders import TaskFolders
+from dmsweb.client.waiting import watch_site
 
-ENDED: Final = ("done", "failed", "cancelled")
 UNENDED: Final = ("waiting", "queued", "running")
 FAILED_SHOWN: Final = 5
 
@@ -107,15 +102,13 @@ class ArrayFollower:
 
     def wait_until_finished(self, timeout_s: float | None, *, report_on_timeout: bool = True) -> int:
         """Wait for the end or the timeout, print the outcome, and return the exit code."""
-        started_at = time.monotonic()
         try:
-            while (array := self.poll(watching=True))["State"] == "running":
-                self._print_progress(array)
-                if timeout_s is not None and time.monotonic() - started_at > timeout_s:
+            for array in watch_site(self.session, lambda: self.poll(watching=True), timeout_s):
+                if array["State"] != "running":
                     break
-                sleep_before_next_poll(started_at)
                 if self.session.interrupted:
                     raise KeyboardInterrupt
+                self._print_progress(array)
         finally:
             if sys.stderr.isatty():
                 sys.stderr.write(ERASE)

@@ -12,14 +12,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TaskState
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
 from dmsweb.cli.array.follower import ArrayFollower, get_default_array_folder
-from dmsweb.cli.array.queries import (
-    LIST,
-    build_arrays_table,
-    build_tasks_table,
-    fetch_array_info,
-    fetch_array_tasks,
-    format_array_progress,
-)
+from dmsweb.cli.array.queries import LIST, build_arrays_table, build_tasks_table
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.command_line import invoke_command
 from dmsweb.cli.common.gpu_option import GpuShorthand
@@ -27,9 +20,7 @@ from dmsweb.cli.common.options import FiniteNumber, Seconds, Size
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.client import answers
-
-# Each deployment of a task leaves a tombstone, and there may be 100,000.
-DELETE_S = 600.0
+from dmsweb.client.arrays import DELETE_S, fetch_array_info, fetch_array_tasks, format_array_progress
 
 array = create_command_group(
     "array", help=f"Follow and control arrays of tasks; {DMS} run --array makes one."

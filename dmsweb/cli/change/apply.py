@@ -13,9 +13,9 @@ from dmsweb.cli.common.on_option import build_on_field, on_option
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.deploy import submit_and_report
 from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text, source_options
-from dmsweb.cli.files.uploads import Uploads
 from dmsweb.cli.files.volume_backups import back_up_deployment_volumes
 from dmsweb.cli.run.schedule import submit_schedule
+from dmsweb.client.files.uploads import Uploads
 
 
 @cli_command(

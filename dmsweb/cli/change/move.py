@@ -16,8 +16,9 @@ from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
-from dmsweb.cli.deployment.waiting import EventPrinter, fetch_event_count, sleep_before_next_poll
+from dmsweb.cli.deployment.waiting import EventPrinter, fetch_event_count
 from dmsweb.client import answers
+from dmsweb.client.waiting import sleep_before_next_poll
 from node.machine.rules.quantities import format_byte_size
 
 MOVE: Final = "/dms/node/deployment/move"

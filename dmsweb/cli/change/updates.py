@@ -23,10 +23,10 @@ from dmsweb.cli.deployment.waiting import (
     EventPrinter,
     fetch_event_count,
     print_log_tail,
-    sleep_before_next_poll,
     wait_and_report_outcome,
 )
 from dmsweb.client import answers
+from dmsweb.client.waiting import sleep_before_next_poll
 
 UPDATE: Final = "/dms/node/deployment/update"
 LEAVING_S = 30.0

@@ -21,8 +21,9 @@ from dmsweb.cli.change.updates import (
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import deployment_argument, fetch_display_name, resolve_deployment_name
-from dmsweb.cli.deployment.waiting import fetch_event_count, sleep_before_next_poll
+from dmsweb.cli.deployment.waiting import fetch_event_count
 from dmsweb.client import answers
+from dmsweb.client.waiting import sleep_before_next_poll
 from node.pages.rules.states import get_state_label
 
 

@@ -9,9 +9,12 @@ import sys
 import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dmsweb.cli.common.listing import WIDTH, fit_rows_to_width
+
+if TYPE_CHECKING:
+    from dmsweb.cli.common.progress import TransferProgress
 
 EXIT_DONE = 0
 EXIT_FAILED = 1
@@ -79,6 +82,16 @@ class Output:
         """Print a line of text to stderr."""
         sys.stderr.write(replace_control_characters(text) + "\n")
         sys.stderr.flush()
+
+    def report_problem(self, text: str) -> None:
+        """Print a failure to stderr."""
+        self.print_problem({"detail": text})
+
+    def track_transfer(self, label: str, total: int = 0) -> TransferProgress:
+        """Return a counter that shows the progress of a transfer on stderr."""
+        from dmsweb.cli.common.progress import TransferProgress
+
+        return TransferProgress(self, label, total)
 
     def print_table(self, table: Table, empty: str = NOTHING) -> None:
         """Print a table, fitted to the terminal or else in full width; without rows, print `empty`."""

@@ -15,23 +15,19 @@ import codecs
 import functools
 import os
 import sys
-import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
-from urllib.parse import quote
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.frames import Frame
-from deployments.access.open.rules import WAKING
 from dmsweb.cli.common.impact import run_confirmed
 from dmsweb.cli.common.output import Output
-from dmsweb.client import answers
 from dmsweb.client.saved_login import SavedLogin
+from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
 from node.actors.rules.impact import FIELD
 
@@ -47,7 +43,7 @@ ALIASES = {"ls": "list", "rm": "delete", "inspect": "show"}
 
 
 @dataclass(slots=True)
-class Session:
+class Session(SiteSession):
     """One run of one verb. `url` and `token` are empty for the local site."""
 
     json: bool = False
@@ -73,64 +69,12 @@ class Session:
             self._client = Transport.connect(self.home, self.url, self.token)
         return self._client
 
-    @answers.of_call
-    def call(
-        self, path: str, payload: Mapping[str, object] | None = None, *, timeout_s: float | None = None
-    ) -> object:
-        """Invoke the behavior `path` and return its response. Raises Refusal, but waits for a deployment that wakes."""
-
+    def _invoke(self, path: str, payload: Mapping[str, object], timeout_s: float | None) -> object:
         def attempt(ask_first: bool) -> tuple[object, list[str]]:
-            response = self.client.call(path, payload or {}, timeout_s=timeout_s, ask_first=ask_first)
+            response = self.client.call(path, payload, timeout_s=timeout_s, ask_first=ask_first)
             return response, response.get(FIELD, [])
 
-        started_at, last_detail = time.monotonic(), ""
-        while True:
-            try:
-                return run_confirmed(self, attempt)
-            except Refusal as refusal:
-                if refusal.code != WAKING:
-                    raise
-                if refusal.detail != last_detail:
-                    self.output.log(last_detail := refusal.detail)
-            time.sleep(min(0.5 + (time.monotonic() - started_at) / 10, 15))
-
-    @answers.of_whole
-    def whole(self, path: str, member: str, *, at_once: int = 1000, **payload: Any) -> object:
-        """Return the response of a behavior that answers in pages; its `member` holds the items of all pages."""
-        response = self.call(path, {**payload, "Limit": at_once})
-        while len(response[member]) < response["Total"]:
-            more = self.call(path, {**payload, "Limit": at_once, "Offset": len(response[member])})[member]
-            if not more:
-                break
-            response[member] += more
-        return response
-
-    @answers.of_get
-    def get(self, path: str, **params: Any) -> object:
-        """Read a resource below /api/v1. Raises Refusal."""
-        return self.client.get(path, **params)
-
-    def deployment(self, key: str) -> answers.DeploymentDetail:
-        """Read a deployment by its id, its name or `owner/name`. Raises Refusal."""
-        owner, _, name = key.rpartition("/")
-        deployment: answers.DeploymentDetail = self.get(
-            f"/deployments/{quote(name)}/", **({"owner": owner} if owner else {})
-        )
-        return deployment
-
-    @answers.of_pages
-    def pages(self, path: str, *, start: int = 0, **params: Any) -> list[object]:
-        """Return the items of all pages of a list below /api/v1, from number `start` on, as JSON has them."""
-        items: list[object] = []
-        while True:
-            page = self.get(path, limit=1000, offset=start + len(items), **params)
-            items += page["items"]
-            if not page["items"] or start + len(items) >= page["total"]:
-                return items
-
-    def stream(self, path: str, **params: Any) -> Iterator[bytes]:
-        """Yield the chunks of a text stream below /api/v1. Raises Refusal."""
-        return self.client.stream(path, **params)
+        return run_confirmed(self, attempt)
 
     def show(self, document: object, render: str | Callable[[Output], object]) -> None:
         """Print the result: `document` with --json, otherwise the text `render`, or what that function prints."""
@@ -140,10 +84,6 @@ class Session:
             self.output.print_line(render)
         else:
             render(self.output)
-
-    def log(self, path: str, **params: Any) -> Iterator[Frame]:
-        """Yield the frames of a log below /api/v1, as `Transport.log` does."""
-        return self.client.log(path, **params)
 
     def print_log_notice(self, name: str, text: bytes) -> None:
         """Print a notice about a log to stderr, or with --json as an object of its own to stdout."""

@@ -15,7 +15,6 @@ from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confi
 from dmsweb.cli.change.versions import cancel_update_if_active
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.completion import complete_deployment_names, deployments_argument
-from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
 from dmsweb.cli.common.session import Session, cli_command
@@ -26,14 +25,12 @@ from dmsweb.cli.deployment.project import (
     resolve_deployment_and_services,
     resolve_deployment_name,
 )
-from dmsweb.cli.deployment.services import (
-    UNENDED,
-    deployment_services_argument,
-    fetch_instances,
-    resolve_replica_names,
-)
-from dmsweb.cli.deployment.waiting import fetch_event_count, sleep_before_next_poll, wait_and_report_outcome
+from dmsweb.cli.deployment.services import deployment_services_argument, resolve_replica_names
+from dmsweb.cli.deployment.waiting import fetch_event_count, wait_and_report_outcome
 from dmsweb.client import answers
+from dmsweb.client.instances import UNENDED, fetch_instances
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.waiting import sleep_before_next_poll
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import ACTIONS, get_state_label
 

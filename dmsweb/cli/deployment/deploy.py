@@ -16,13 +16,17 @@ from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
 from dmsweb.cli.common.on_option import build_on_field, on_option
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.ensemble_file import print_volume_status
 from dmsweb.cli.deployment.project import fetch_display_name
 from dmsweb.cli.deployment.show import print_inherited_publications, print_placement_warnings
-from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text, source_options
+from dmsweb.cli.deployment.source import (
+    SourceOptions,
+    load_ensemble_text,
+    print_volume_status,
+    source_options,
+)
 from dmsweb.cli.deployment.waiting import wait_and_report_outcome
-from dmsweb.cli.files.uploads import Uploads
 from dmsweb.cli.run.schedule import submit_schedule, timing_options
+from dmsweb.client.files.uploads import Uploads
 
 
 @cli_command("deploy", help="Deploy an ensemble or a compose file. The site chooses the nodes that run it.")

@@ -11,8 +11,8 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, build_node_request, cli_command, create_command_group
-from dmsweb.cli.deployment.waiting import sleep_before_next_poll
 from dmsweb.client import answers
+from dmsweb.client.waiting import sleep_before_next_poll
 
 image = create_command_group(
     "image", help="List container images, pull one in advance, or delete one that nothing uses."

@@ -16,8 +16,9 @@ from dmsweb.cli.common.listing import format_age
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.overview import SIZE_COLUMNS, build_deployment_cells
-from dmsweb.cli.deployment.show import format_bid_fields, format_machine_name, format_round_suffix
+from dmsweb.cli.deployment.show import format_bid_fields, format_round_suffix
 from dmsweb.client import answers
+from dmsweb.client.instances import format_machine_name
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import get_state_label
 

@@ -8,12 +8,12 @@ from capabilities.rules.product import DMS
 from deployments.rules.states import TERMINAL, UNFINISHED
 from dmsweb.cli.array.queries import LIST, build_arrays_table
 from dmsweb.cli.common.listing import format_age
-from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.show import format_deployment_state, format_machine_name
 from dmsweb.cli.run.schedule_lines import SCHEDULES, build_schedules_table
 from dmsweb.client import answers
+from dmsweb.client.instances import format_deployment_state, format_machine_name
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
 from node.machine.rules.quantities import format_byte_size
 

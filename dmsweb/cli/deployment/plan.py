@@ -17,12 +17,16 @@ from dmsweb.cli.common.on_option import build_on_field, on_option
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, build_node_request, cli_command
-from dmsweb.cli.deployment.ensemble_file import print_volume_status
 from dmsweb.cli.deployment.show import format_reason_sentence, print_placement_warnings, print_reasons_table
-from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text, source_options
-from dmsweb.cli.files.uploads import Uploads
+from dmsweb.cli.deployment.source import (
+    SourceOptions,
+    load_ensemble_text,
+    print_volume_status,
+    source_options,
+)
 from dmsweb.cli.node.machine import STORED, build_resources_table
 from dmsweb.client import answers
+from dmsweb.client.files.uploads import Uploads
 
 
 @cli_command(

@@ -16,9 +16,9 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.compose_names import DOTENV, NAMES
 from dmsweb.cli.common.completion import complete_deployment_names
-from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
 from dmsweb.cli.common.session import Session
 from dmsweb.client import answers
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 
 if TYPE_CHECKING:
     from deployments.spec.translate import ProjectOutline

@@ -8,10 +8,8 @@ from collections.abc import Sequence
 import click
 
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.listing import WIDTH, format_age
-from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.overview import PORT_COLUMNS, print_deployments, quiet_option
@@ -20,54 +18,24 @@ from dmsweb.cli.deployment.project import (
     find_current_project,
     resolve_deployment_and_services,
 )
-from dmsweb.cli.deployment.show import (
-    format_allocation_health,
-    format_deployment_state,
-    format_machine_name,
-    format_port_mappings,
-    format_round_suffix,
-)
+from dmsweb.cli.deployment.show import format_allocation_health, format_port_mappings, format_round_suffix
 from dmsweb.client import answers
+from dmsweb.client.instances import (
+    UNENDED,
+    fetch_instances,
+    filter_instances_by_name,
+    format_deployment_state,
+    format_full_name,
+    format_machine_name,
+    matches_instance_name,
+)
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
 from node.pages.rules.states import get_state_label
 
-UNENDED = frozenset({"pending", "running", "standby"})
 deployment_services_argument = click.argument(
     "words", nargs=-1, metavar="[DEPLOYMENT] [SERVICE]...", shell_complete=complete_deployment_names
 )
-
-
-def format_full_name(row: answers.Allocation) -> str:
-    """Return `node.allocation`."""
-    return f"{row['ensemble_node']}.{row['name']}"
-
-
-def fetch_instances(
-    session: Session, deployment_id: str, *, replaced: bool = False
-) -> list[answers.Allocation]:
-    """Return the instances that serve, in the order of `depends_on`; with `replaced` the others, too."""
-    more = {"replaced": True} if replaced else {}
-    return session.pages("/allocations/", deployment=deployment_id, ordering="level,name", **more)
-
-
-def matches_instance_name(row: answers.Allocation, name: str) -> bool:
-    """Return whether a name means an instance: its allocation, or the service of which that is a copy."""
-    return name in (row["name"], format_full_name(row), row["id"], row.get("copy_of"))
-
-
-def filter_instances_by_name(
-    rows: Sequence[answers.Allocation], names: Sequence[str]
-) -> list[answers.Allocation]:
-    """Return the instances that the names mean, all without any. Raises Refusal for a name that means none."""
-    for name in names:
-        if not any(matches_instance_name(row, name) for row in rows):
-            valid_names = (
-                ", ".join(dict.fromkeys(map(format_full_name, rows))) or "none: the deployment was not placed"
-            )
-            raise Refusal(
-                "not_found", f"allocation {name} not found", status=404, hint=f"one of: {valid_names}"
-            )
-    return [row for row in rows if not names or any(matches_instance_name(row, name) for name in names)]
 
 
 def resolve_replica_names(session: Session, deployment: str, names: Sequence[str]) -> list[str]:

@@ -14,10 +14,11 @@ from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
 from dmsweb.client import answers
+from dmsweb.client.instances import format_deployment_state, format_machine_name
 from dmsweb.pages.wording.rules.terms import strip_group_prefixes, translate_to_ui_terms
 from node.machine.rules.binding import format_port_binding
 from node.machine.rules.quantities import format_byte_size
-from node.pages.rules.states import get_deployment_state_label, get_state_label
+from node.pages.rules.states import get_state_label
 
 if TYPE_CHECKING:
 
@@ -27,19 +28,6 @@ if TYPE_CHECKING:
         allocations: list[answers.Allocation]
         events: list[answers.Event]
         shares: list[answers.Share]
-
-
-def format_deployment_state(deployment: answers.Deployment) -> str:
-    """Return the word for the state of a deployment. Release 0.1 sends no outcome."""
-    waits = bool(
-        deployment.get("queue_place") or deployment.get("awaits") or deployment.get("waits_for_machine")
-    )
-    return get_deployment_state_label(
-        deployment["status"],
-        deployment.get("outcome") or "",
-        queued=waits,
-        asleep=bool(deployment.get("asleep_at")),
-    )
 
 
 def format_deployment_heading(deployment: answers.DeploymentDetail) -> str:
@@ -67,12 +55,6 @@ def format_bid_fields(bid: answers.Bid) -> dict[str, str]:
         "terms": " ".join(f"{name} {value:.2f}" for name, value in bid["terms"].items()),
         "why": "; ".join(map(format_reason_sentence, [bid["why"]] if bid["why"] else bid["reasons"])),
     }
-
-
-def format_machine_name(allocation: answers.Machine) -> str:
-    """Return the node of an allocation, with its site if that is another one and has a different name."""
-    node, site = allocation["node"], allocation["site_name"]
-    return node if site in ("", node) else f"{node} of {site}"
 
 
 def format_round_suffix(allocation: answers.Allocation) -> str:

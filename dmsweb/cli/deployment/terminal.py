@@ -19,20 +19,18 @@ import time
 import tty
 from collections.abc import Iterator
 from typing import Any
-from urllib.parse import urlsplit
 
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
-from websockets.typing import Origin
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
-from dmsweb.client.transport import CONNECT_TIMEOUT_S, SiteRefusal, Transport
+from dmsweb.client.sockets import FIRST_WINDOW_BYTES, build_websocket_arguments, build_websocket_refusal
+from dmsweb.client.transport import SiteRefusal, Transport
 
 CHUNK_BYTES = 32_768
 DOUBLE_INTERRUPT_S = 2.0
-FIRST_WINDOW_BYTES = 65_536
 INTERRUPTED, BROKEN_PIPE = 130, 141
 
 
@@ -231,34 +229,7 @@ class InputOnlyExecClient(ExecClient):
         return int(document["exit"])
 
 
-def build_websocket_refusal(client: Transport, error: Exception) -> Refusal:
-    """Return the refusal for a WebSocket that could not be opened."""
-    hint = "a proxy before the site must allow WebSockets below /ws/"
-    return Refusal("connection_lost", f"the connection to {client.url} failed: {error}", hint=hint)
-
-
 def connect_site_websocket(client: Transport, path: str) -> connect:
     """Return a WebSocket to `path` of the client's site, authenticated with the client's token."""
     address, options = build_websocket_arguments(client, path)
     return connect(address, **options)
-
-
-def build_websocket_arguments(client: Transport, path: str) -> tuple[str, dict[str, Any]]:
-    """Return the address of a WebSocket of the client's site, and the options for `connect`."""
-    parts = urlsplit(client.url)
-    scheme = "wss" if parts.scheme == "https" else "ws"
-    headers = {"Authorization": f"Bearer {client.token}"}
-    if client.local:
-        headers["X-Forwarded-Proto"] = "https"
-    trust = client.trust if scheme == "wss" else None
-    return f"{scheme}://{parts.netloc}{parts.path}{path}", {
-        "origin": Origin(f"{parts.scheme}://{parts.netloc}"),
-        "additional_headers": headers,
-        "user_agent_header": "dms-cli",
-        "ssl": None if trust is True else trust,  # a secure address has the usual certificates by itself
-        "compression": None,
-        "max_size": None,
-        "max_queue": 4,
-        "open_timeout": CONNECT_TIMEOUT_S * 2,
-        "proxy": None if client.local else True,
-    }

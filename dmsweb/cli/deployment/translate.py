@@ -11,7 +11,7 @@ from deployments.spec.ensemble.problems import Problem
 from deployments.spec.translate import Translation
 from dmsweb.cli.common.output import EXIT_FAILED
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.files.compose import ComposeFiles
+from dmsweb.client.files.compose import ComposeFiles
 
 
 @cli_command(

@@ -10,12 +10,13 @@ from deployments.spec.ensemble.parse import EnsembleParseResult
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.secrets import list_allocation_secrets
 from deployments.spec.translate import Translation
-from dmsweb.cli.common.optional_requests import warn_on_refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.ensemble_file import format_problem_line, parse_ensemble_file
-from dmsweb.cli.deployment.source import SourceOptions, list_compose_differences, read_source, source_options
-from dmsweb.cli.files.uploads import Uploads
+from dmsweb.cli.deployment.source import SourceOptions, read_source, source_options
+from dmsweb.client.files.ensemble_file import format_problem_line, parse_ensemble_file
+from dmsweb.client.files.source import list_compose_differences
+from dmsweb.client.files.uploads import Uploads
+from dmsweb.client.optional_requests import warn_on_refusal
 
 
 @cli_command(

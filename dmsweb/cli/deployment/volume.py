@@ -13,8 +13,9 @@ from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, build_node_request, cli_command, create_command_group
 from dmsweb.cli.deployment.image import format_mebibytes
-from dmsweb.cli.deployment.waiting import sleep_before_next_poll
 from dmsweb.client import answers
+from dmsweb.client.volumes.lookup import build_volume_selector
+from dmsweb.client.waiting import sleep_before_next_poll
 
 volume = create_command_group(
     "volume",
@@ -77,11 +78,6 @@ _ID_OPTION = click.option(
     type=click.IntRange(1),
     help="Number of the volume in the list, if its name is not enough.",
 )
-
-
-def build_volume_selector(name: str, number: int | None, **more: str) -> dict[str, object]:
-    """Return the members that choose a volume. Empty ones are left out, so that earlier releases accept the rest."""
-    return {key: value for key, value in {"Name": name, "ID": number, **more}.items() if value}
 
 
 def volume_selector_options(function: Callable[..., None]) -> Callable[..., None]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import time
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from capabilities.rules.legacy_text import list_lost_results
 from capabilities.rules.product import DMS
@@ -15,26 +15,23 @@ from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, LogSanitizer, 
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import (
     format_deployment_heading,
-    format_deployment_state,
     format_service_urls,
     print_placement_warnings,
     print_suggested_action,
 )
 from dmsweb.client import answers
+from dmsweb.client.instances import format_deployment_state
+from dmsweb.client.waiting import (
+    fetch_allocations,
+    fetch_services,
+    is_instance_up,
+    wait_until_settled,
+)
 from dmsweb.pages.wording.rules.terms import strip_group_prefixes, translate_to_ui_terms
 
 if TYPE_CHECKING:
+    from dmsweb.client.waiting import AwaitedDeployment
 
-    class AwaitedDeployment(answers.DeploymentDetail, total=False):
-        """A deployment after a wait. `unwell` are its services that have failed too often."""
-
-        timed_out: bool
-        unwell: list[answers.Allocation]
-
-
-POLL_S, POLL_MAX_S = 0.1, 0.5
-# A service that ended so often in a row before it was up is no longer waited for. Its pauses are 8 s long by then.
-EARLY_ENDS_MAX = 4
 LINES_SHOWN = 20
 STEPS_EVERY_S = 1.0
 SILENCE_MAX_S = 9.0
@@ -83,7 +80,7 @@ class EventPrinter:
         document = self._session.deployment(self._key)
         if document["status"] in TERMINAL or (document["status"] == "Running" and document["only_tasks"]):
             return ""
-        rows = [row for row in _fetch_allocations(self._session, self._key) if not _is_up(row)]
+        rows = [row for row in fetch_allocations(self._session, self._key) if not is_instance_up(row)]
         details = [f"{row['name']}: {row.get('progress') or row['status']}" for row in rows[:3]]
         return (
             "; ".join(filter(None, [document["reason"], *details]))
@@ -99,37 +96,11 @@ def fetch_event_count(session: Session, deployment_id: str) -> int:
 def wait_for_deployment(
     session: Session, deployment_id: str, timeout_s: float, event_offset: int = 0
 ) -> AwaitedDeployment:
-    """Wait for a deployment as `_poll_until_settled` does, and show its steps but the first `event_offset` ones."""
+    """Wait for a deployment as `wait_until_settled` does, and show its steps but the first `event_offset` ones."""
     event_printer = EventPrinter(session, deployment_id, event_offset)
-    document = _poll_until_settled(session, deployment_id, timeout_s, event_printer)
+    document = wait_until_settled(session, deployment_id, timeout_s, event_printer.print_new_events)
     event_printer.print_new_events(last=True)
     return document
-
-
-def _poll_until_settled(
-    session: Session, deployment_id: str, timeout_s: float, event_printer: EventPrinter
-) -> AwaitedDeployment:
-    """Poll until all services of the deployment are up, one has failed too often, or the deployment has ended.
-
-    Returns the deployment as last seen. `timed_out` is added if the time was over, and `unwell` holds the services that
-    failed too often.
-    """
-    started_at = time.monotonic()
-    limit = started_at + timeout_s
-    while True:
-        document = cast("AwaitedDeployment", session.deployment(deployment_id))
-        event_printer.print_new_events()
-        if document["status"] in TERMINAL:
-            return document
-        if not document["only_tasks"] and (document["status"] == "Running" or document["running_at"]):
-            rows = _fetch_services(session, deployment_id)
-            if failing := [row for row in rows if _has_failed_too_often(row)]:
-                return document | {"unwell": failing}
-            if document["status"] == "Running" and all(map(_is_up, rows)):
-                return document
-        if time.monotonic() > limit:
-            return document | {"timed_out": True}
-        sleep_before_next_poll(started_at)
 
 
 def wait_and_report_outcome(
@@ -156,7 +127,7 @@ def wait_and_report_outcome(
 
     def render(out: Output) -> None:
         out.print_line(format_deployment_heading(document))
-        for line in format_service_urls(session, _fetch_services(session, deployment_id) if runs else ()):
+        for line in format_service_urls(session, fetch_services(session, deployment_id) if runs else ()):
             out.print_line(line)
         print_suggested_action(out, document["reasons"])
 
@@ -181,15 +152,10 @@ def wait_and_report_outcome(
         session.exit(EXIT_FAILED)
 
 
-def sleep_before_next_poll(started_at: float) -> None:
-    """Sleep until the next look: a thirtieth of the time since `started_at`. So a long wait costs the site little."""
-    time.sleep(min(POLL_MAX_S, max(POLL_S, (time.monotonic() - started_at) / 30)))
-
-
 def print_failed_log_tails(session: Session, document: AwaitedDeployment) -> None:
     """Print to stderr the last log lines of the allocations that have failed or do not come up."""
     rows = document.get("unwell") or [
-        row for row in _fetch_allocations(session, document["id"]) if row["status"] == "failed"
+        row for row in fetch_allocations(session, document["id"]) if row["status"] == "failed"
     ]
     for row in rows[:3]:
         print_log_tail(session, row["id"], row["name"])
@@ -225,25 +191,3 @@ def print_result_hints(session: Session, document: answers.DeploymentDetail) -> 
             session.output.log(f"results of {name}: {text}")
         complete &= not list_lost_results(event["data"]["left_out"])
     return complete
-
-
-def _fetch_services(session: Session, deployment_id: str) -> list[answers.Allocation]:
-    return [row for row in _fetch_allocations(session, deployment_id) if row["type"] == "service"]
-
-
-def _fetch_allocations(session: Session, deployment_id: str) -> list[answers.Allocation]:
-    return session.pages("/allocations/", deployment=deployment_id)
-
-
-def _is_up(row: answers.Allocation) -> bool:
-    """Return whether a service is up or has ended. Release 0.1 does not send `up_at`; there, running counts as up."""
-    if row.get("restart_why"):  # its facts may still be those of the attempt before
-        return False
-    return row["status"] != "pending" and (row["status"] != "running" or row.get("up_at", True) is not None)
-
-
-def _has_failed_too_often(row: answers.Allocation) -> bool:
-    return bool(
-        (row["status"] == "failed" and not row.get("restart_why"))
-        or row.get("early_ends", 0) >= EARLY_ENDS_MAX
-    )

@@ -8,7 +8,6 @@ from dataclasses import replace
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
 from dmsweb.cli.common.options import confirm
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import (
@@ -17,7 +16,8 @@ from dmsweb.cli.deployment.project import (
     get_project_options,
     resolve_deployment_name,
 )
-from dmsweb.cli.deployment.services import UNENDED, fetch_instances, format_full_name
+from dmsweb.client.instances import UNENDED, fetch_instances, format_full_name
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 
 
 class DeployedProject:

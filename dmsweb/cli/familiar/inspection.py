@@ -9,7 +9,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.command_line import END_OF_OPTIONS, invoke_command
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import get_project_options, resolve_deployment_name
-from dmsweb.cli.deployment.services import fetch_instances, filter_instances_by_name, format_full_name
+from dmsweb.client.instances import fetch_instances, filter_instances_by_name, format_full_name
 
 # Few images have `ps`. This needs a shell and `tr`, and leaves out the shell itself.
 PROCESSES = (
@@ -31,7 +31,7 @@ def config(session: Session, section: str | None, quiet: bool) -> None:
 
     from deployments.spec.ensemble.text.tree import tree_to_json
     from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
-    from dmsweb.cli.files.uploads import Uploads
+    from dmsweb.client.files.uploads import Uploads
 
     project = get_project_options()
     load_ensemble_text(

@@ -22,7 +22,7 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import get_project_options
 from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
 from dmsweb.cli.familiar.deployed_project import DeployedProject
-from dmsweb.cli.files.uploads import Uploads
+from dmsweb.client.files.uploads import Uploads
 
 
 @dataclass(frozen=True, slots=True)

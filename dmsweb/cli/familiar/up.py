@@ -19,9 +19,10 @@ from dmsweb.cli.common.command_line import invoke_command
 from dmsweb.cli.common.output import EXIT_FAILED
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import resolve_deployment_name
-from dmsweb.cli.deployment.services import UNENDED, fetch_instances
-from dmsweb.cli.deployment.waiting import print_failed_log_tails, sleep_before_next_poll
+from dmsweb.cli.deployment.waiting import print_failed_log_tails
 from dmsweb.cli.familiar.deployed_project import DeployedProject
+from dmsweb.client.instances import UNENDED, fetch_instances
+from dmsweb.client.waiting import sleep_before_next_poll
 
 WAIT_S = 900.0
 

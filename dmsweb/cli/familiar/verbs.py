@@ -9,14 +9,14 @@ import click
 from capabilities.rules.version import get_release_version
 from deployments.rules.states import TERMINAL
 from dmsweb.cli.common.completion import deployments_argument
-from dmsweb.cli.common.optional_requests import warn_on_refusal
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.services import fetch_instances
-from dmsweb.cli.deployment.show import fetch_full_deployment, format_deployment_state
-from dmsweb.cli.deployment.waiting import sleep_before_next_poll
+from dmsweb.cli.deployment.show import fetch_full_deployment
 from dmsweb.cli.help.text import format_full_help
+from dmsweb.client.instances import fetch_instances, format_deployment_state
+from dmsweb.client.optional_requests import warn_on_refusal
+from dmsweb.client.waiting import sleep_before_next_poll
 
 
 @cli_command("inspect", help="Print everything about deployments, as a JSON list.")

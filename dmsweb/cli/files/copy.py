@@ -13,8 +13,8 @@ import click
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.archives import InvalidArchiveError, coalesce_chunks, sanitize_archive
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.files.ignore import warn_about_private_files
-from dmsweb.cli.files.results import FROM_WORKLOAD, open_local_root
+from dmsweb.client.files.ignore import warn_about_private_files
+from dmsweb.client.files.results import FROM_WORKLOAD, open_local_root
 from workers.storage.browse.packer import get_archive_name, pack_tree_path
 from workers.storage.browse.tree import CHUNK_BYTES, FileOperationError
 from workers.storage.browse.unpacker import unpack_into_tree
@@ -62,7 +62,7 @@ def _parse_remote_path(text: str) -> RemotePath | None:
 
 
 def _download(session: Session, deployment: str, path: str, target: str) -> int:
-    from dmsweb.cli.files.file_operation import RemoteFileOperation
+    from dmsweb.client.files.file_operation import RemoteFileOperation
 
     if target == STREAM and sys.stdout.isatty():
         raise Refusal("invalid_request", "an archive does not belong on a terminal", hint="add `| tar t`")
@@ -97,7 +97,7 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
 
 
 def _upload(session: Session, source: str, deployment: str, path: str) -> int:
-    from dmsweb.cli.files.file_operation import RemoteFileOperation
+    from dmsweb.client.files.file_operation import RemoteFileOperation
 
     left_out: list[str] = []
     size = None

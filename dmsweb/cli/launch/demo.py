@@ -172,7 +172,7 @@ def _run_example(session: Session, executor: str, cleanup: ExitStack) -> DemoRes
     file = EXAMPLES / ("hello.yaml" if executor == "docker" else "hello-process.yaml")
     session.output.log(f"deploying {file.relative_to(EXAMPLES.parent)}")
     submitted = time.time()
-    from dmsweb.cli.deployment.ensemble_file import (
+    from dmsweb.client.files.ensemble_file import (
         read_valid_ensemble_text,  # loading the parser takes as long as all the rest
     )
 

@@ -16,11 +16,11 @@ import click
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS, INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.optional_requests import warn_on_refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.launch.goodbye import announce_shutdown
 from dmsweb.client import answers
+from dmsweb.client.optional_requests import warn_on_refusal
 from dmsweb.launch import control
 from dmsweb.launch.doctor import backups, firewall, hosts, run_machine_checks, setups
 from dmsweb.launch.doctor.check import CheckResult, run_checks

@@ -10,18 +10,13 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.query import PREVIOUS
-from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
 from dmsweb.cli.common.output import EXIT_FAILED
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import resolve_deployment_and_services
-from dmsweb.cli.deployment.services import (
-    deployment_services_argument,
-    fetch_instances,
-    filter_instances_by_name,
-    format_full_name,
-    resolve_replica_names,
-)
+from dmsweb.cli.deployment.services import deployment_services_argument, resolve_replica_names
 from dmsweb.cli.log.merged import LogPrinter, MergedLogFollower, print_merged_logs
+from dmsweb.client.instances import fetch_instances, filter_instances_by_name, format_full_name
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 
 
 @cli_command(

@@ -19,8 +19,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE, TEXT, Frame
 from dmsweb.cli.common.output import LogSanitizer
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.services import UNENDED, fetch_instances, format_full_name, matches_instance_name
 from dmsweb.client import answers
+from dmsweb.client.instances import UNENDED, fetch_instances, format_full_name, matches_instance_name
 from dmsweb.client.transport import Transport
 
 STAMP = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z) ")

@@ -13,8 +13,8 @@ from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_
 from dmsweb.cli.common.command_line import invoke_command
 from dmsweb.cli.common.output import build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
-from dmsweb.cli.files.repository import FETCH_S
 from dmsweb.client import answers
+from dmsweb.client.files.repository import FETCH_S
 
 template = create_command_group("template", help="Deploy a template, or add templates from Git repositories.")
 TEMPLATES: Final = "/dms/node/deployment/list/templates"

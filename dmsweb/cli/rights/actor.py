@@ -16,11 +16,11 @@ import click
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.optional_requests import warn_on_refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import HELP_OPTIONS, Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import read_text
 from dmsweb.client import answers
+from dmsweb.client.optional_requests import warn_on_refusal
 
 _REPLY_TIMEOUT_S = NUMBERS.envelope_max_ahead_s + 10.0
 

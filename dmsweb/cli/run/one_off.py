@@ -13,12 +13,12 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import get_project_options, resolve_deployment_name
 from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
 from dmsweb.cli.deployment.waiting import fetch_event_count, wait_for_deployment
-from dmsweb.cli.files.uploads import Uploads
 from dmsweb.cli.run.schedule import submit_schedule
 from dmsweb.client import answers
+from dmsweb.client.files.uploads import Uploads
 
 if TYPE_CHECKING:
-    from dmsweb.cli.deployment.waiting import AwaitedDeployment
+    from dmsweb.client.waiting import AwaitedDeployment
 
 RUN: Final = "/dms/node/deployment/run"
 START_S = 600.0

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 import sys
@@ -28,15 +27,23 @@ from dmsweb.cli.common.options import FiniteNumber, Seconds
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import fetch_display_name
 from dmsweb.cli.deployment.show import print_inherited_publications
-from dmsweb.cli.files.ignore import make_ignore_file_reader, warn_about_private_files
-from dmsweb.cli.files.repository import FolderOrRepository, fetch_repository_on_site
-from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
+from dmsweb.cli.files.folder_option import FolderOrRepository
 from dmsweb.cli.files.stdin import StdinFeeder, has_input, is_input_ready
-from dmsweb.cli.files.upload import upload_path
 from dmsweb.cli.run.docker_syntax import DockerSize, RunCommand
 from dmsweb.cli.run.schedule import submit_schedule, timing_options
-from dmsweb.cli.run.single_task import CPU, RAM, SingleTask, resolve_env_options
 from dmsweb.cli.run.watch import EXIT_DMS_ERROR, RunWatcher
+from dmsweb.client.files.ignore import make_ignore_file_reader, warn_about_private_files
+from dmsweb.client.files.repository import fetch_repository_on_site
+from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client.files.upload import upload_path
+from dmsweb.client.single_task import (
+    CPU,
+    RAM,
+    SingleTask,
+    dump_escaped_ensemble,
+    escape_placeholders,
+    resolve_env_options,
+)
 
 DISK = "512MiB"
 STANDALONE_OPTIONS = frozenset(
@@ -396,7 +403,7 @@ def _build_one_off_fields(task: SingleTask) -> dict[str, Any]:
     return {
         "Command": list(task.command),
         "Entrypoint": list(task.entrypoint),
-        "Environment": [_escape_placeholders(variable) for variable in task.environment],
+        "Environment": [escape_placeholders(variable) for variable in task.environment],
         "Results": list(task.results),
         "Stdin": task.stdin,
         "Name": task.name,
@@ -424,15 +431,3 @@ def _split_image_and_command(words: tuple[str, ...], executor: str) -> tuple[str
             f"the image is missing: {DMS} run IMAGE -- CMD..., or without Docker {DMS} run --executor process -- CMD..."
         )
     return words[0], words[1:]
-
-
-def dump_escaped_ensemble(ensemble: dict[str, Any]) -> str:
-    """Return the ensemble as JSON with `${..}` escaped: the shell has expanded the variables already.
-
-    `${secret:NAME}` stays, because the site has the value. People read and edit this text on the pages.
-    """
-    return _escape_placeholders(json.dumps(ensemble, indent=2))
-
-
-def _escape_placeholders(text: str) -> str:
-    return text.replace("${", "$${").replace("$${secret:", "${secret:")

@@ -17,11 +17,11 @@ from deployments.rules.states import TERMINAL
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, format_reason_line
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC, build_terminal_fields
-from dmsweb.cli.deployment.waiting import sleep_before_next_poll
-from dmsweb.cli.files.results import ResultsDownloader
 from dmsweb.cli.files.stdin import ENDED_CODES, NOT_YET, StdinFeeder
 from dmsweb.cli.run.follower import LogStreamFollower
 from dmsweb.client import answers
+from dmsweb.client.files.results import ResultsDownloader
+from dmsweb.client.waiting import sleep_before_next_poll
 
 EXIT_DMS_ERROR = 125  # dms failed, not the command; `exec` uses the same code
 EXIT_INTERRUPTED = 130

@@ -14,7 +14,8 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC
-from dmsweb.cli.deployment.terminal import FIRST_WINDOW_BYTES, build_websocket_refusal, connect_site_websocket
+from dmsweb.cli.deployment.terminal import connect_site_websocket
+from dmsweb.client.sockets import FIRST_WINDOW_BYTES, build_websocket_refusal
 from dmsweb.client.transport import SiteRefusal
 
 # The site sends so much output beyond what is shown. The socket is always read, because it has to answer pings.

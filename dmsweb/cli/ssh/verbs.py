@@ -13,7 +13,6 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.rules import SSH_SUFFIX
 from dmsweb.cli.common.command_line import PassthroughCommand, SplitArguments, get_split_arguments
-from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import (
     deployment_argument,
@@ -22,6 +21,7 @@ from dmsweb.cli.deployment.project import (
 )
 from dmsweb.cli.deployment.services import resolve_replica_names
 from dmsweb.cli.ssh import config
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.saved_login import SavedLogin
 
 

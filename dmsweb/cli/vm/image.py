@@ -14,9 +14,9 @@ from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.deployment.image import format_mebibytes
-from dmsweb.cli.deployment.waiting import sleep_before_next_poll
-from dmsweb.cli.files.upload import upload_path
 from dmsweb.client import answers
+from dmsweb.client.files.upload import upload_path
+from dmsweb.client.waiting import sleep_before_next_poll
 
 image = create_command_group(
     "image", help="List, add and delete disk images, which ensembles name as `image: NAME`."

@@ -19,10 +19,10 @@ from dmsweb.cli.common.output import Output, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import read_text
 from dmsweb.cli.deployment.waiting import wait_for_deployment
-from dmsweb.cli.files.upload import upload_path
-from dmsweb.cli.run.single_task import parse_port_option
 from dmsweb.cli.vm.image import image, require_image_checksum
 from dmsweb.client import answers
+from dmsweb.client.files.upload import upload_path
+from dmsweb.client.single_task import parse_port_option
 from node.pages.rules.states import get_state_label
 
 vm = create_command_group("vm", help="Start, list and stop virtual machines, and keep images for them.")

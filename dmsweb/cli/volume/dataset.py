@@ -15,9 +15,10 @@ from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
 from dmsweb.cli.common.progress import TransferProgress
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.image import format_mebibytes
-from dmsweb.cli.deployment.volume import build_volume_selector, volume, volume_selector_options
-from dmsweb.cli.deployment.waiting import sleep_before_next_poll
+from dmsweb.cli.deployment.volume import volume, volume_selector_options
 from dmsweb.client import answers
+from dmsweb.client.volumes.lookup import build_volume_selector
+from dmsweb.client.waiting import sleep_before_next_poll
 
 LIST: Final = "/dms/node/volume/list/datasets"
 

@@ -13,8 +13,9 @@ from capabilities.rules.product import DMS
 from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.volume import build_volume_selector, volume
-from dmsweb.cli.volume.sync import get_or_create_volume, volume_node_option
+from dmsweb.cli.deployment.volume import volume
+from dmsweb.cli.volume.sync import volume_node_option
+from dmsweb.client.volumes.lookup import build_volume_selector, get_or_create_volume
 
 MOUNTED: Final = "/volume"
 
@@ -68,9 +69,14 @@ def fill(
 ) -> None:
     """Deploy the task, print its log, and exit with its exit code."""
     from deployments.storage.image.rules import FETCH  # they load the model of ensembles
-    from dmsweb.cli.run.run import dump_escaped_ensemble
-    from dmsweb.cli.run.single_task import ALLOCATION, NODE, SingleTask, resolve_env_options
     from dmsweb.cli.run.watch import RunWatcher
+    from dmsweb.client.single_task import (
+        ALLOCATION,
+        NODE,
+        SingleTask,
+        dump_escaped_ensemble,
+        resolve_env_options,
+    )
 
     if urlsplit(source).scheme not in ("https", "http", "s3", "hf"):
         raise click.UsageError(

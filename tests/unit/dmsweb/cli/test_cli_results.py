@@ -16,8 +16,8 @@ from deployments.access.logs.frames import NOTICE
 from deployments.access.logs.text import LogPiece, build_broken_notice
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.deployment.waiting import print_result_hints
-from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
 from dmsweb.cli.run.watch import RunWatcher
+from dmsweb.client.files.results import ResultMapping, ResultsDownloader
 from tests.support.archives import TIME, archive_of
 
 
@@ -147,7 +147,7 @@ def test_rm_deletes_a_run_only_if_its_output_and_results_have_come_back(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     site = SimpleNamespace(log=lambda path, **params: [(NOTICE, text) for _, _, text in notices])
-    monkeypatch.setattr("dmsweb.cli.run.follower.Client.connect", lambda *_: site)
+    monkeypatch.setattr("dmsweb.cli.run.follower.Transport.connect", lambda *_: site)
     lists = {
         "/allocations/": [{"id": "a", "exit_code": 0}],
         "/events/": [{"data": {"places": ["/work/out"], "left_out": left_out}}],

@@ -20,11 +20,11 @@ from deployments.spec.formats.bundle import compute_chunk_digest, decode_chunk_f
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.spec.formats.ignore import IgnoreRules
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.files import upload as uploading
-from dmsweb.cli.files.compose import translate_compose_files
-from dmsweb.cli.files.ignore import make_ignore_file_reader
-from dmsweb.cli.files.scan import TreeScanner, scan_into_bundle
-from dmsweb.cli.files.uploads import Uploads
+from dmsweb.client.files import upload as uploading
+from dmsweb.client.files.compose import translate_compose_files
+from dmsweb.client.files.ignore import make_ignore_file_reader
+from dmsweb.client.files.scan import TreeScanner, scan_into_bundle
+from dmsweb.client.files.uploads import Uploads
 from workers.storage.files.store import BundleStore
 
 

@@ -12,10 +12,10 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.formats.ignore import IgnorePatterns, IgnoreRules
-from dmsweb.cli.files.build_contexts import make_context_packer, substitute_context_digests
-from dmsweb.cli.files.ignore import make_ignore_file_reader
-from dmsweb.cli.files.scan import scan_into_bundle
-from dmsweb.cli.files.uploads import Uploads
+from dmsweb.client.files.build_contexts import make_context_packer, substitute_context_digests
+from dmsweb.client.files.ignore import make_ignore_file_reader
+from dmsweb.client.files.scan import scan_into_bundle
+from dmsweb.client.files.uploads import Uploads
 from workers.storage.files.context import BundleBuildContext
 from workers.storage.files.store import BundleStore
 

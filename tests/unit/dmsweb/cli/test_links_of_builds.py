@@ -17,8 +17,8 @@ from deployments.spec.formats.entries import (
     include_external_links,
 )
 from deployments.spec.formats.ignore import IgnoreRules
-from dmsweb.cli.files.ignore import make_ignore_file_reader
-from dmsweb.cli.files.scan import scan_into_bundle
+from dmsweb.client.files.ignore import make_ignore_file_reader
+from dmsweb.client.files.scan import scan_into_bundle
 from workers.storage.files.context import BundleBuildContext
 from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import ensure_bundle_tree

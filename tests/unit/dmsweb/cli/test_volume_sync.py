@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from dmsweb.cli.volume.sync import CREATE, get_or_create_volume
+from dmsweb.client.volumes.lookup import CREATE, get_or_create_volume
 from node.actors.invocation import invoke
 from node.models import Volume
 

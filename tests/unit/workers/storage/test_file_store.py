@@ -18,7 +18,7 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import iter_chunk_sizes
-from dmsweb.cli.files.scan import scan_into_bundle
+from dmsweb.client.files.scan import scan_into_bundle
 from node.volume.person_keys import build_keeper_id
 from workers.executors.order import ContainerView
 from workers.storage.files.inputs import fetch_bundle_and_run

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from deployments.spec.formats.archives import END, InvalidArchiveError, sanitize_archive
-from dmsweb.cli.files.results import FROM_WORKLOAD
+from dmsweb.client.files.results import FROM_WORKLOAD
 from tests.support.archives import archive_of
 from workers.storage.browse.tree import FOLDER, FileOperationError, Tree
 from workers.storage.browse.unpacker import unpack_into_tree

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.cli.files.scan import scan_into_bundle
+from dmsweb.client.files.scan import scan_into_bundle
 from node.workers.stopping import Interrupted
 from tests.support.require import require
 from workers.executors.base import ExecutorError

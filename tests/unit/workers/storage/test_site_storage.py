@@ -22,7 +22,7 @@ from deployments.models import Allocation
 from deployments.spec.formats.bundle import FILES_VOLUME
 from deployments.spec.template.folder import edit_template_folder, fetch_template_folder
 from dmsweb.backup.rows import list_storage_omissions, mark_rows_without_files
-from dmsweb.cli.files.scan import scan_into_bundle
+from dmsweb.client.files.scan import scan_into_bundle
 from dmsweb.home import Home
 from node.models import Node, SiteStorage, StoredFile
 from node.storage.rules import StorageKind, StorageLocation, parse_storage_address

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dmsweb.cli.volume.selection import describe_broken_links, read_exclusions
+from dmsweb.client.volumes.selection import describe_broken_links, read_exclusions
 from tests.support.require import require
 from workers.storage.browse.tree import FileOperationError
 from workers.storage.transfer.dry_run import DryRun

@@ -39,9 +39,9 @@ if __name__ == "__main__":
     from dmsweb.cli.files.scan import scan
     keyword = "luggage"
 else:
-    from dmsweb.cli.files.compose import translate_compose_files as converted
-    from dmsweb.cli.files.scan import scan_into_bundle as scan
-    from dmsweb.cli.files.uploads import Uploads
+    from dmsweb.client.files.compose import translate_compose_files as converted
+    from dmsweb.client.files.scan import scan_into_bundle as scan
+    from dmsweb.client.files.uploads import Uploads
     keyword = "uploads"
 
 def pack(folder, keep):

@@ -16,8 +16,8 @@ from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate.compose import translate_compose
 from deployments.spec.translate.notes import Translation
-from dmsweb.cli.files.compose import translate_compose_files
-from dmsweb.cli.files.uploads import Uploads
+from dmsweb.client.files.compose import translate_compose_files
+from dmsweb.client.files.uploads import Uploads
 from tests.support.require import require
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from tests.unit.deployments.lifecycle.content.project import Project

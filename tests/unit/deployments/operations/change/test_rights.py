@@ -13,7 +13,7 @@ from capabilities.services import apply_api_scope
 from capabilities.token.rules.api_scope import ApiTokenScope
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.storage.files.services import get_upload_store
-from dmsweb.cli.files.scan import scan_into_bundle
+from dmsweb.client.files.scan import scan_into_bundle
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.change.conftest import Scene, service, shop
 from workers.storage.files.store import BundleStore

@@ -14,7 +14,7 @@ from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from dmsweb.accounts.services import create_user
-from dmsweb.cli.files.scan import scan_into_bundle
+from dmsweb.client.files.scan import scan_into_bundle
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from bench.compose.trial import completed
-from dmsweb.cli.files.compose import translate_compose_files
+from dmsweb.client.files.compose import translate_compose_files
 from tests.support.require import require
 
 

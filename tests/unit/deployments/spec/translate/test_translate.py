@@ -18,7 +18,7 @@ from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.translate import Translation, translate_compose
 from deployments.spec.translate.project.dotenv import read_dotenv
 from deployments.spec.translate.project.interpolation import InterpolationError, interpolate
-from dmsweb.cli.files.compose import translate_compose_files
+from dmsweb.client.files.compose import translate_compose_files
 from tests.support.examples import examples
 from tests.support.require import ROOT
 

@@ -11,39 +11,26 @@ import json
 import shutil
 import tempfile
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs import frames
-from dmsweb.cli.common.output import Output
-from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.results import ResultMapping, ResultsDownloader
 from dmsweb.client import answers
+from dmsweb.client.files.results import ResultMapping, ResultsDownloader, make_safe_relative_path
 from dmsweb.client.retry import retry_while_unreachable
+from dmsweb.client.session import SiteSession
 
 RECORD: Final = "task.json"
 # The folders of earlier tries move here: people may have put files of their own into them.
 EARLIER: Final = ".earlier"
 
 
-class TaskOutput(Output):
-    """Names the task in every problem."""
-
-    def __init__(self, index: int) -> None:
-        self._index = index
-
-    def print_problem(self, document: Mapping[str, Any]) -> None:
-        """Print the problem."""
-        super().print_problem({**document, "detail": f"task {self._index}: {document['detail']}"})
-
-
 class TaskFolders:
     """The folders of one array. `results` has the paths that the site keeps, by allocation."""
 
-    def __init__(self, session: Session, root: Path, results: Mapping[str, Sequence[str]]) -> None:
+    def __init__(self, session: SiteSession, root: Path, results: Mapping[str, Sequence[str]]) -> None:
         self.root = root
         # The tasks of which something has not come.
         self.lacking: set[int] = set()
@@ -84,25 +71,25 @@ class TaskFolders:
         """Bring the log and the results of one allocation; return whether the site keeps nothing more of it."""
         name = key.rpartition(".")[2]
         if len(self._results) > 1:
-            folder /= _make_safe_relative_path(name)
+            folder /= make_safe_relative_path(name)
             folder.mkdir()
-        session = replace(self._session, output=TaskOutput(task["Index"]), _client=self._session.client)
+        session, prefix = self._session, f"task {task['Index']}: "
         complete = True
         for stream in ("stdout", "stderr"):
             try:
                 retry_while_unreachable(
-                    partial(_download_log, session, key, stream, folder / f"{stream}.log")
+                    partial(_download_log, session, key, stream, folder / f"{stream}.log", prefix)
                 )
             except Refusal as refusal:
-                session.output.print_problem({"detail": f"its {stream} did not come back: {refusal.detail}"})
+                session.output.report_problem(f"{prefix}its {stream} did not come back: {refusal.detail}")
                 complete = False
         wanted = [
-            ResultMapping(path, folder / "results" / _make_safe_relative_path(path))
+            ResultMapping(path, folder / "results" / make_safe_relative_path(path))
             for path in self._results.get(name, ())
         ]
         if not wanted:
             return complete
-        results = ResultsDownloader(session, wanted)
+        results = ResultsDownloader(session, wanted, prefix)
         downloaded = results.download(task["Deployment"], key)
         # A task that has failed need not have left any results.
         return complete and (downloaded or (task["State"] != "done" and results.confirm_saved()))
@@ -116,15 +103,12 @@ def _read_task_record(place: Path) -> dict[str, Any]:
     return record if isinstance(record, dict) else {}
 
 
-def _make_safe_relative_path(path: str) -> Path:
-    """Return a relative path that cannot lead upwards: somebody else may have written the ensemble."""
-    return Path(*(part for part in path.split("/") if part not in ("", ".", "..")))
-
-
-def _download_log(session: Session, allocation: str, stream: str, target: Path) -> None:
+def _download_log(
+    session: SiteSession, allocation: str, stream: str, target: Path, problem_prefix: str
+) -> None:
     with target.open("wb") as file:
         for kind, data in session.log(f"/allocations/{allocation}/logs/", stream=stream):
             if kind == frames.TEXT:
                 file.write(data)
             else:
-                session.output.print_problem({"detail": data.decode(errors="replace").strip(". \n")})
+                session.output.report_problem(problem_prefix + data.decode(errors="replace").strip(". \n"))

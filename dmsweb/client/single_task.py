@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -200,3 +201,15 @@ def parse_dataset_option(text: str) -> dict[str, object]:
     if not (name and colon and path.strip("/")):
         raise ShorthandError(f"--dataset {text}: write NAME:/path, or NAME@VERSION:/path")
     return {"path": f"/{path.rstrip('/')}", "dataset": name}
+
+
+def dump_escaped_ensemble(ensemble: dict[str, Any]) -> str:
+    """Return the ensemble as JSON with `${..}` escaped: the shell has expanded the variables already.
+
+    `${secret:NAME}` stays, because the site has the value. People read and edit this text on the pages.
+    """
+    return escape_placeholders(json.dumps(ensemble, indent=2))
+
+
+def escape_placeholders(text: str) -> str:
+    return text.replace("${", "$${").replace("$${secret:", "${secret:")

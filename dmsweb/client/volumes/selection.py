@@ -6,18 +6,17 @@ import os
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-import click
-
 from deployments.spec.formats.ignore import DMSIGNORE, IgnorePatterns, IgnoreRules
-from dmsweb.cli.common.output import Output
-from dmsweb.cli.files.ignore import make_ignore_file_reader
+from dmsweb.client.errors import InvalidArgument
+from dmsweb.client.files.ignore import make_ignore_file_reader
+from dmsweb.client.reporting import Reporter
 from workers.storage.browse.tree import LINKS_MAX, format_file_name
 from workers.storage.transfer.exclusions import Exclusions
 from workers.storage.transfer.listing import VolumeEntry
 
 
 def read_exclusions(
-    output: Output, folder: Path, patterns: Sequence[str], *, uploads: bool, delete: bool, no_ignore: bool
+    output: Reporter, folder: Path, patterns: Sequence[str], *, uploads: bool, delete: bool, no_ignore: bool
 ) -> Exclusions:
     """Combine `--exclude` with the folder's `.dmsignore`.
 
@@ -40,7 +39,7 @@ def read_exclusions(
 def _parse_exclude(pattern: str) -> IgnorePatterns:
     """As with rsync and Git, a pattern without a slash in it matches at any depth."""
     if not pattern.strip("/ ") or "\n" in pattern or pattern.startswith("!"):
-        raise click.UsageError(
+        raise InvalidArgument(
             f"--exclude {pattern!r}: give a name or a path, such as '*.pyc' or /build; exceptions belong in {DMSIGNORE}"
         )
     start = "/" if "/" in pattern.rstrip("/") else "**/"

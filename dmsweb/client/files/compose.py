@@ -24,7 +24,7 @@ from deployments.spec.translate import (
 )
 from deployments.spec.translate.compose import SERVICE_PROFILE_PREFIX
 from deployments.spec.translate.project.name import VARIABLE as NAME_VARIABLE
-from dmsweb.cli.files.uploads import Uploads
+from dmsweb.client.files.uploads import Uploads
 
 STREAM = "-"
 # A folder with more entries travels in parts.

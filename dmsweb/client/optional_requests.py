@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from http import HTTPStatus
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.output import Output
+from dmsweb.client.reporting import Reporter
 
 
 def is_missing_or_forbidden(refusal: Refusal) -> bool:
@@ -26,7 +26,7 @@ def suppress_missing_or_forbidden() -> Iterator[None]:
 
 
 @contextmanager
-def warn_on_refusal(output: Output, warning: str) -> Iterator[None]:
+def warn_on_refusal(output: Reporter, warning: str) -> Iterator[None]:
     """Leave the block after any Refusal, in a verb that also works without a site. After a fault, print `warning`."""
     try:
         yield

@@ -13,11 +13,11 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import FILE, FOLDER, format_mtime
 from deployments.spec.formats.ignore import IgnoreRules
 from deployments.spec.formats.repository import is_repository_address
-from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.ignore import make_ignore_file_reader, warn_about_private_files
-from dmsweb.cli.files.repository import fetch_repository_on_site
-from dmsweb.cli.files.scan import scan_into_bundle
-from dmsweb.cli.files.upload import upload_path
+from dmsweb.client.files.ignore import make_ignore_file_reader, warn_about_private_files
+from dmsweb.client.files.repository import fetch_repository_on_site
+from dmsweb.client.files.scan import scan_into_bundle
+from dmsweb.client.files.upload import upload_path
+from dmsweb.client.session import SiteSession
 
 MIB = 1 << 20
 
@@ -39,7 +39,7 @@ class Uploads:
     `site` fetches the repositories that are named in place of folders.
     """
 
-    def __init__(self, *, packs: bool = True, site: Session | None = None) -> None:
+    def __init__(self, *, packs: bool = True, site: SiteSession | None = None) -> None:
         self.folder = Path()
         self.site = site
         self._repositories: dict[tuple[str, str | None], str] = {}
@@ -123,7 +123,7 @@ class Uploads:
         """Return the digest of a folder from which an image is built."""
         return self.pack_path(name, ignoring=True, dockerfile=dockerfile)
 
-    def upload(self, session: Session) -> None:
+    def upload(self, session: SiteSession) -> None:
         """Upload everything that was packed, and name what had to be left out."""
         for (path, _, _), packed in self._found.items():
             scanned = upload_path(

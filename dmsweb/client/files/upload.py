@@ -10,11 +10,12 @@ from pathlib import Path
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.formats.bundle import encode_length_prefix
 from deployments.spec.formats.ignore import IgnoreRules
-from dmsweb.cli.common.progress import MIB, TransferProgress
-from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.scan import ScannedBundle, scan_into_bundle
+from dmsweb.client.files.scan import ScannedBundle, scan_into_bundle
+from dmsweb.client.reporting import ByteCounter
 from dmsweb.client.retry import retry_while_unreachable
+from dmsweb.client.session import SiteSession
 
+MIB = 1 << 20
 PARALLEL_REQUESTS = 3
 # The chunks of one request. As much waits in memory for each request, and for as many that follow.
 GROUP_BYTES = 16 * MIB
@@ -23,7 +24,7 @@ UNASKED_MAX = 3
 
 
 def upload_path(
-    session: Session,
+    session: SiteSession,
     path: Path,
     name: str,
     *,
@@ -34,7 +35,7 @@ def upload_path(
     owned: bool = False,
 ) -> ScannedBundle:
     """Upload a file or folder, and say how far it is. Raise Refusal if that fails; another try continues."""
-    with TransferProgress(session.output, f"uploading {name}") as progress:
+    with session.output.track_transfer(f"uploading {name}") as progress:
         sender = ChunkUploader(session, progress)
         with sender:
             scanned = scan_into_bundle(
@@ -62,7 +63,7 @@ def upload_path(
 class ChunkUploader:
     """Sends the chunks that the site lacks, with several requests at a time."""
 
-    def __init__(self, session: Session, progress: TransferProgress) -> None:
+    def __init__(self, session: SiteSession, progress: ByteCounter) -> None:
         self.sent = 0
         self._session = session
         self._progress = progress

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
@@ -13,14 +12,13 @@ from deployments.spec.ensemble.problems import Problem, ProblemReport, SourcePos
 from deployments.spec.ensemble.text.placeholders import build_placeholder_sources, resolve_placeholders
 from deployments.spec.ensemble.text.source import decode_source, read_source_file, read_stream
 from deployments.spec.formats.answers import Doubt
-from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.build_contexts import (
+from dmsweb.client.files.build_contexts import (
     make_context_checker,
     make_context_packer,
     substitute_context_digests,
 )
-from dmsweb.cli.files.uploads import Uploads
-from dmsweb.client import answers
+from dmsweb.client.files.uploads import Uploads
+from dmsweb.client.session import SiteSession
 
 
 def parse_ensemble_file(file: str, content: bytes | None = None) -> EnsembleParseResult:
@@ -53,10 +51,10 @@ def read_valid_ensemble_text(file: str, content: bytes | None = None, uploads: U
     return text or ""
 
 
-def report_ensemble_warnings(session: Session, file: str, text: str, *, strict: bool) -> list[Doubt]:
-    """Print the warnings about an ensemble to stderr, before any request to a site, and return them.
+def report_ensemble_warnings(session: SiteSession, file: str, text: str, *, strict: bool) -> list[Doubt]:
+    """Report the warnings about an ensemble before any request to a site, and return them.
 
-    With `strict`, raise Refusal if there are any. The command line decides this, because a site of an earlier release
+    With `strict`, raise Refusal if there are any. The client decides this, because a site of an earlier release
     knows no such option.
     """
     parsed = parse_ensemble(text)
@@ -65,14 +63,6 @@ def report_ensemble_warnings(session: Session, file: str, text: str, *, strict: 
     for problem in parsed.all_warnings:
         session.output.log(format_problem_line(file, "warning", problem))
     return [problem.document() for problem in parsed.all_warnings]
-
-
-def print_volume_status(session: Session, volumes: Iterable[answers.NamedVolume]) -> None:
-    """Print to stderr which volumes are new and which exist already."""
-    for volume in volumes:
-        similar = f"; {volume['similar']} exists already: did you mean that one?" if volume["similar"] else ""
-        plain = f"volume {volume['name']} {'exists already' if volume['exists'] else 'is new'}{similar}"
-        session.output.log(volume.get("note") or plain)
 
 
 def read_resolved_text(

@@ -18,7 +18,7 @@ from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.spec.ensemble.workload.build import BUILD, CONTEXT, DOCKERFILE
 from deployments.spec.formats.entries import FILE, FOLDER, is_digest
 from deployments.spec.formats.repository import is_repository_address
-from dmsweb.cli.files.uploads import Uploads
+from dmsweb.client.files.uploads import Uploads
 
 # Returns the digest of a folder with a Dockerfile at this path in it; empty if there is no such folder.
 ContextPacker = Callable[[str, str], str]

@@ -3,13 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any
 
-import click
-
-from deployments.spec.formats.repository import is_repository_address
-from dmsweb.cli.common.session import Session
+from dmsweb.client.session import SiteSession
 from dmsweb.client.transport import SiteRefusal
 
 # The site fetches for at most some minutes.
@@ -24,23 +19,8 @@ class FetchedRepository:
     size: int
 
 
-class FolderOrRepository(click.Path):
-    """The value of an option: an existing folder, or the address of a repository."""
-
-    def __init__(self) -> None:
-        super().__init__(exists=True, file_okay=False, path_type=Path)
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Return a Path, or an address as text."""
-        return (
-            value
-            if isinstance(value, str) and is_repository_address(value)
-            else super().convert(value, param, ctx)
-        )
-
-
 def fetch_repository_on_site(
-    session: Session, address: str, dockerfile: str | None = None
+    session: SiteSession, address: str, dockerfile: str | None = None
 ) -> FetchedRepository:
     """Let the site fetch the files of a repository, or those for a Dockerfile, and say which commit they are."""
     request = {"Address": address} | ({} if dockerfile is None else {"Dockerfile": dockerfile})

@@ -14,13 +14,8 @@ from websockets.sync.client import connect
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.archives import open_chunk_stream
-from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.execute import EXEC
-from dmsweb.cli.deployment.terminal import (
-    FIRST_WINDOW_BYTES,
-    build_websocket_arguments,
-    build_websocket_refusal,
-)
+from dmsweb.client.session import SiteSession
+from dmsweb.client.sockets import FIRST_WINDOW_BYTES, build_websocket_arguments, build_websocket_refusal
 from dmsweb.client.transport import SiteRefusal
 
 FACTS_MAX_BYTES = 1 << 20
@@ -29,7 +24,7 @@ FACTS_MAX_BYTES = 1 << 20
 class RemoteFileOperation:
     """One piece of work. Its output is a line of facts and then content, which `read` returns."""
 
-    def __init__(self, session: Session, ticket_path: str) -> None:
+    def __init__(self, session: SiteSession, ticket_path: str) -> None:
         self._session, self._path = session, ticket_path
         self._window, self._in_flight_bytes = FIRST_WINDOW_BYTES, 0
         self._output: deque[bytes] = deque()
@@ -39,12 +34,15 @@ class RemoteFileOperation:
         self._stack = ExitStack()
 
     @classmethod
-    def for_allocation(cls, session: Session, deployment: str, action: str, path: str) -> Self:
+    def for_allocation(cls, session: SiteSession, deployment: str, action: str, path: str) -> Self:
         """Return work on a path in an allocation."""
         try:
             return cls(
                 session,
-                session.call(EXEC, {"EnsembleID": deployment, "Command": [path], "Files": action})["Path"],
+                session.call(
+                    "/dms/node/allocation/exec",
+                    {"EnsembleID": deployment, "Command": [path], "Files": action},
+                )["Path"],
             )
         except SiteRefusal as refusal:
             if refusal.rejects_unknown_field("Files"):
@@ -114,7 +112,7 @@ class RemoteFileOperation:
         self._send(json.dumps({"eof": True}))
 
     def finish(self) -> int:
-        """Wait for the end, print what was left out, and return the exit code."""
+        """Wait for the end, report what was left out, and return the exit code."""
         while self._code is None:
             self._receive_message()
         for line in self._stderr.decode(errors="replace").splitlines():

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IGNORE_MAX_BYTES, FileReader, IgnoreRules
-from dmsweb.cli.common.output import Output
+from dmsweb.client.reporting import Reporter
 from workers.storage.browse.tree import format_file_name
 
 # static/dms/private.js has the same names.
@@ -38,7 +38,7 @@ def make_ignore_file_reader(folder: Path) -> FileReader:
 
 
 def warn_about_private_files(
-    output: Output, folder: Path, name: str, ignored: IgnoreRules | None, *, dockerignore: bool = True
+    output: Reporter, folder: Path, name: str, ignored: IgnoreRules | None, *, dockerignore: bool = True
 ) -> None:
     """Name the secrets, environments and files that Git ignores, if they are about to leave this machine.
 

@@ -22,9 +22,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.archives import open_chunk_stream
 from deployments.spec.formats.entries import describe_link_escape
 from deployments.spec.formats.results import AttemptResults
-from dmsweb.cli.common.progress import TransferProgress
-from dmsweb.cli.common.session import Session
 from dmsweb.client.retry import retry_while_unreachable
+from dmsweb.client.session import SiteSession
 from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, NS, FileOperationError, Tree, format_file_name
 from workers.storage.browse.unpacker import StagedFile, Unpacker, UnpackOptions
 
@@ -73,12 +72,15 @@ class ResultsDownloader:
     A file that somebody changes or adds there meanwhile may be the only copy of their work, so it is not replaced.
     """
 
-    def __init__(self, session: Session, mappings: Sequence[ResultMapping]) -> None:
+    def __init__(
+        self, session: SiteSession, mappings: Sequence[ResultMapping], problem_prefix: str = ""
+    ) -> None:
+        self._problem_prefix = problem_prefix
         self._mappings = mappings
         # The site has something that this machine has not got.
         self._left_on_site = False
         self._session = session
-        self._problems: list[str] = []
+        self.problems: list[str] = []
         self._before = {
             _fingerprint_file(name, status)
             for mapping in mappings
@@ -93,22 +95,22 @@ class ResultsDownloader:
                 retry_while_unreachable(partial(self._download_path, allocation, mapping, deployment[:8]))
             except (Refusal, FileOperationError, OSError) as error:
                 detail = error.detail if isinstance(error, Refusal) else str(error)
-                self._problems.append(f"{mapping.path} did not come back: {detail}")
+                self.problems.append(f"{mapping.path} did not come back: {detail}")
                 self._left_on_site |= not isinstance(error, Refusal) or error.code != "no_results"
         # The timeline says what the node could not store.
         events = self._session.pages("/events/", allocation=allocation, kind="results")
         data = events[0]["data"] if events else {"places": (), "left_out": ()}
         left = AttemptResults(places=tuple(data["places"]), left_out=tuple(data["left_out"]))
-        self._problems += left.left_out
-        for text in dict.fromkeys(self._problems):
-            self._session.output.print_problem({"detail": text})
+        self.problems += left.left_out
+        for text in dict.fromkeys(self.problems):
+            self._session.output.report_problem(self._problem_prefix + text)
         places = [*filter(None, left.places if self._left_on_site else ()), *left.retained_paths]
         self._left_on_site |= bool(left.retained_paths)
         for place in dict.fromkeys(places):
             self._session.output.log(
                 f"the site keeps them: {DMS} cp {shlex.quote(f'{deployment[:8]}:{place}')} PLACE"
             )
-        return not self._problems
+        return not self.problems
 
     def confirm_saved(self) -> bool:
         """Say whether the site's copy may be deleted. Wait until the one here is on the disk."""
@@ -123,7 +125,7 @@ class ResultsDownloader:
         place.parent.mkdir(parents=True, exist_ok=True)
         rules = replace(FROM_WORKLOAD, names=partial(self._choose_file_name, mark), replaces_links=True)
         with (
-            TransferProgress(self._session.output, f"fetching {mapping.path}") as progress,
+            self._session.output.track_transfer(f"fetching {mapping.path}") as progress,
             _open_results_archive(self._session, allocation, mapping.path) as response,
             Tree(os.open(place.parent, FOLDER)) as above,
         ):
@@ -136,7 +138,7 @@ class ResultsDownloader:
         self._session.output.log(f"left out: {text}")
 
     def _record_skipped(self, text: str) -> None:
-        self._problems.append(f"left out: {text}")
+        self.problems.append(f"left out: {text}")
         self._left_on_site = True
 
     def _choose_file_name(self, mark: str, arrival: StagedFile) -> str:
@@ -158,7 +160,7 @@ class ResultsDownloader:
                 )
                 return ""
             name = f"{name}.{mark}"
-            self._problems.append(
+            self.problems.append(
                 f"{format_file_name(arrival.path)} has changed here meanwhile and stays; "
                 f"the result is {format_file_name(name)} beside it"
             )
@@ -201,7 +203,7 @@ def _iter_chunks(response: BaseHTTPResponse) -> Iterator[bytes]:
         raise Refusal("connection_lost", "the site broke off before the end") from None
 
 
-def _open_results_archive(session: Session, allocation: str, path: str) -> BaseHTTPResponse:
+def _open_results_archive(session: SiteSession, allocation: str, path: str) -> BaseHTTPResponse:
     """Open the archive, as soon as the site has it: from another site it needs a while."""
     waits = False
     while True:
@@ -214,3 +216,8 @@ def _open_results_archive(session: Session, allocation: str, path: str) -> BaseH
                 session.output.log(refusal.detail)
                 waits = True
         time.sleep(PAUSE_S)
+
+
+def make_safe_relative_path(path: str) -> Path:
+    """Return a relative path that cannot lead upwards: somebody else may have written the ensemble."""
+    return Path(*(part for part in path.split("/") if part not in ("", ".", "..")))

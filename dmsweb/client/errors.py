@@ -1,0 +1,38 @@
+"""The exceptions of the Python API. Each is a `Refusal`, with a stable `code`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from capabilities.rules.refusal import Refusal
+
+if TYPE_CHECKING:
+    from dmsweb.client.job import Job
+    from dmsweb.client.job_array import JobArray
+
+
+class InvalidArgument(Refusal, ValueError):
+    """An argument is wrong. The command line reports this as a usage error."""
+
+    def __init__(self, detail: str) -> None:
+        super().__init__("usage", detail)
+
+
+class JobFailed(Refusal):
+    """The awaited `job` has failed (`job_failed`), or somebody has stopped it (`job_stopped`)."""
+
+    def __init__(self, job: Job | JobArray, reason: str, *, stopped: bool = False) -> None:
+        summary = f"{job.name} ({job.id[:8]}) {'was stopped' if stopped else 'has failed'}"
+        detail = f"{summary}: {reason}" if reason else summary
+        super().__init__("job_stopped" if stopped else "job_failed", detail, status=409)
+        self.job = job
+
+
+class WaitTimeout(Refusal):
+    """The time for waiting is over. The `job` goes on."""
+
+    def __init__(self, job: Job | JobArray) -> None:
+        super().__init__(
+            "wait_timeout", f"{job.name} ({job.id[:8]}) is still {job.state.lower()}", status=408
+        )
+        self.job = job

@@ -1,0 +1,1 @@
+"""Files that travel between this machine and a site: uploads, compose projects and results."""

@@ -1,0 +1,64 @@
+"""Reads the instances of a deployment, finds them by name, and names its state and machines."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.client import answers
+from dmsweb.client.session import SiteSession
+from node.pages.rules.states import get_deployment_state_label
+
+UNENDED = frozenset({"pending", "running", "standby"})
+
+
+def format_full_name(row: answers.Allocation) -> str:
+    """Return `node.allocation`."""
+    return f"{row['ensemble_node']}.{row['name']}"
+
+
+def fetch_instances(
+    session: SiteSession, deployment_id: str, *, replaced: bool = False
+) -> list[answers.Allocation]:
+    """Return the instances that serve, in the order of `depends_on`; with `replaced` the others, too."""
+    more = {"replaced": True} if replaced else {}
+    return session.pages("/allocations/", deployment=deployment_id, ordering="level,name", **more)
+
+
+def matches_instance_name(row: answers.Allocation, name: str) -> bool:
+    """Return whether a name means an instance: its allocation, or the service of which that is a copy."""
+    return name in (row["name"], format_full_name(row), row["id"], row.get("copy_of"))
+
+
+def filter_instances_by_name(
+    rows: Sequence[answers.Allocation], names: Sequence[str]
+) -> list[answers.Allocation]:
+    """Return the instances that the names mean, all without any. Raises Refusal for a name that means none."""
+    for name in names:
+        if not any(matches_instance_name(row, name) for row in rows):
+            valid_names = (
+                ", ".join(dict.fromkeys(map(format_full_name, rows))) or "none: the deployment was not placed"
+            )
+            raise Refusal(
+                "not_found", f"allocation {name} not found", status=404, hint=f"one of: {valid_names}"
+            )
+    return [row for row in rows if not names or any(matches_instance_name(row, name) for name in names)]
+
+
+def format_deployment_state(deployment: answers.Deployment) -> str:
+    """Return the word for the state of a deployment. Release 0.1 sends no outcome."""
+    waits = bool(
+        deployment.get("queue_place") or deployment.get("awaits") or deployment.get("waits_for_machine")
+    )
+    return get_deployment_state_label(
+        deployment["status"],
+        deployment.get("outcome") or "",
+        queued=waits,
+        asleep=bool(deployment.get("asleep_at")),
+    )
+
+
+def format_machine_name(allocation: answers.Machine) -> str:
+    """Return the node of an allocation, with its site if that is another one and has a different name."""
+    node, site = allocation["node"], allocation["site_name"]
+    return node if site in ("", node) else f"{node} of {site}"

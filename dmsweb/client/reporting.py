@@ -1,0 +1,28 @@
+"""How work reports its progress. The command line prints it, and the Python API passes it to callbacks."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from typing import Protocol
+
+
+class ByteCounter(Protocol):
+    """Counts the bytes of one transfer, also from several threads."""
+
+    done: int
+
+    def add(self, size: int) -> None:
+        """Count bytes that have arrived."""
+
+
+class Reporter(Protocol):
+    """Receives what a person may want to know while work goes on."""
+
+    def log(self, text: str) -> None:
+        """Report a step or a warning."""
+
+    def report_problem(self, text: str) -> None:
+        """Report a failure after which the rest of the work goes on."""
+
+    def track_transfer(self, label: str, total: int = 0) -> AbstractContextManager[ByteCounter]:
+        """Return the counter of a transfer. `total` is 0 if its size is unknown."""

@@ -1,0 +1,95 @@
+"""The requests to a site that the command line and the Python API share."""
+
+from __future__ import annotations
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+from capabilities.rules.refusal import Refusal
+from deployments.access.logs.frames import Frame
+from deployments.access.open.rules import WAKING
+from dmsweb.client import answers
+
+if TYPE_CHECKING:
+    from dmsweb.client.reporting import Reporter
+    from dmsweb.client.transport import Transport
+
+
+class SiteSession(ABC):
+    """A site, and the `output` to which work on it reports."""
+
+    output: Reporter
+
+    @property
+    @abstractmethod
+    def client(self) -> Transport:
+        """The connection to the site."""
+
+    @abstractmethod
+    def _invoke(self, path: str, payload: Mapping[str, object], timeout_s: float | None) -> object:
+        """Invoke a behavior, and handle its warnings about affected work."""
+
+    def prepare_retry(self, outage_s: float) -> bool:
+        """Return whether a wait goes on after the site has been away for so long, and get ready for the next try."""
+        return False
+
+    @answers.of_call
+    def call(
+        self, path: str, payload: Mapping[str, object] | None = None, *, timeout_s: float | None = None
+    ) -> object:
+        """Invoke the behavior `path` and return its response. Raises Refusal, but waits for a deployment that wakes."""
+        started_at, last_detail = time.monotonic(), ""
+        while True:
+            try:
+                return self._invoke(path, payload or {}, timeout_s)
+            except Refusal as refusal:
+                if refusal.code != WAKING:
+                    raise
+                if refusal.detail != last_detail:
+                    self.output.log(last_detail := refusal.detail)
+            time.sleep(min(0.5 + (time.monotonic() - started_at) / 10, 15))
+
+    @answers.of_whole
+    def whole(self, path: str, member: str, *, at_once: int = 1000, **payload: Any) -> object:
+        """Return the response of a behavior that answers in pages; its `member` holds the items of all pages."""
+        response = self.call(path, {**payload, "Limit": at_once})
+        while len(response[member]) < response["Total"]:
+            more = self.call(path, {**payload, "Limit": at_once, "Offset": len(response[member])})[member]
+            if not more:
+                break
+            response[member] += more
+        return response
+
+    @answers.of_get
+    def get(self, path: str, **params: Any) -> object:
+        """Read a resource below /api/v1. Raises Refusal."""
+        return self.client.get(path, **params)
+
+    def deployment(self, key: str) -> answers.DeploymentDetail:
+        """Read a deployment by its id, its name or `owner/name`. Raises Refusal."""
+        owner, _, name = key.rpartition("/")
+        deployment: answers.DeploymentDetail = self.get(
+            f"/deployments/{quote(name)}/", **({"owner": owner} if owner else {})
+        )
+        return deployment
+
+    @answers.of_pages
+    def pages(self, path: str, *, start: int = 0, **params: Any) -> list[object]:
+        """Return the items of all pages of a list below /api/v1, from number `start` on, as JSON has them."""
+        items: list[object] = []
+        while True:
+            page = self.get(path, limit=1000, offset=start + len(items), **params)
+            items += page["items"]
+            if not page["items"] or start + len(items) >= page["total"]:
+                return items
+
+    def stream(self, path: str, **params: Any) -> Iterator[bytes]:
+        """Yield the chunks of a text stream below /api/v1. Raises Refusal."""
+        return self.client.stream(path, **params)
+
+    def log(self, path: str, **params: Any) -> Iterator[Frame]:
+        """Yield the frames of a log below /api/v1, as `Transport.log` does."""
+        return self.client.log(path, **params)

@@ -1,0 +1,40 @@
+"""The address, options and errors of a WebSocket to a site."""
+
+from __future__ import annotations
+
+from typing import Any
+from urllib.parse import urlsplit
+
+from websockets.typing import Origin
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.client.transport import CONNECT_TIMEOUT_S, Transport
+
+FIRST_WINDOW_BYTES = 65_536
+
+
+def build_websocket_refusal(client: Transport, error: Exception) -> Refusal:
+    """Return the refusal for a WebSocket that could not be opened."""
+    hint = "a proxy before the site must allow WebSockets below /ws/"
+    return Refusal("connection_lost", f"the connection to {client.url} failed: {error}", hint=hint)
+
+
+def build_websocket_arguments(client: Transport, path: str) -> tuple[str, dict[str, Any]]:
+    """Return the address of a WebSocket of the client's site, and the options for `connect`."""
+    parts = urlsplit(client.url)
+    scheme = "wss" if parts.scheme == "https" else "ws"
+    headers = {"Authorization": f"Bearer {client.token}"}
+    if client.local:
+        headers["X-Forwarded-Proto"] = "https"
+    trust = client.trust if scheme == "wss" else None
+    return f"{scheme}://{parts.netloc}{parts.path}{path}", {
+        "origin": Origin(f"{parts.scheme}://{parts.netloc}"),
+        "additional_headers": headers,
+        "user_agent_header": "dms-cli",
+        "ssl": None if trust is True else trust,  # a secure address has the usual certificates by itself
+        "compression": None,
+        "max_size": None,
+        "max_queue": 4,
+        "open_timeout": CONNECT_TIMEOUT_S * 2,
+        "proxy": None if client.local else True,
+    }

@@ -1,0 +1,1 @@
+"""Finds volumes, and syncs them with folders of this machine."""

@@ -1,0 +1,201 @@
+"""Brings a folder into a volume and back, without a container."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, TypedDict
+
+from capabilities.rules.legacy_text import is_not_a_folder_error
+from capabilities.rules.refusal import Refusal
+from dmsweb.client.files.file_operation import RemoteFileOperation
+from dmsweb.client.files.ignore import warn_about_private_files
+from dmsweb.client.retry import retry_while_unreachable
+from dmsweb.client.session import SiteSession
+from dmsweb.client.volumes.lookup import build_volume_selector, find_volume, get_or_create_volume
+from dmsweb.client.volumes.selection import decode_path, describe_broken_links, read_exclusions
+from workers.storage.browse.tree import FileOperationError
+from workers.storage.transfer.dry_run import DryRun
+from workers.storage.transfer.endpoint import TransferEndpoint
+from workers.storage.transfer.exclusions import Exclusions
+from workers.storage.transfer.sync import LocalEndpoint, SyncPass
+
+FILES: Final = "/dms/node/volume/files"
+
+
+@dataclass(frozen=True, slots=True)
+class SyncEndpoints:
+    """A folder of this computer, and `NAME[:/PATH]` of a volume."""
+
+    folder: Path
+    folder_as_typed: str
+    name: str
+    path: str
+    uploads: bool
+
+
+class SyncOptions(TypedDict):
+    """The arguments that a sync and its dry run share."""
+
+    delete: bool
+    owner: tuple[int, int] | None
+    checksum: bool
+    exclusions: Exclusions
+
+
+@dataclass(frozen=True, slots=True)
+class SyncResult:
+    """What a sync has done. Only a dry run lists its `changes`, each as an action and a path."""
+
+    total_bytes: int
+    sent_bytes: int
+    deleted: int
+    left_out: list[str]
+    broken_links: list[str]
+    changed_while_read: bool
+    changes: list[tuple[str, str]]
+
+
+def sync_volume(
+    session: SiteSession,
+    endpoints: SyncEndpoints,
+    *,
+    delete: bool = False,
+    owner: tuple[int, int] | None = None,
+    exclude: Sequence[str] = (),
+    no_ignore: bool = False,
+    checksum: bool = False,
+    dry_run: bool = False,
+    node: str = "",
+) -> SyncResult:
+    """Run one pass, which goes on after a broken connection. Raises Refusal."""
+    folder, uploads = endpoints.folder, endpoints.uploads
+    exclusions = read_exclusions(
+        session.output, folder, exclude, uploads=uploads, delete=delete, no_ignore=no_ignore
+    )
+    options = SyncOptions(delete=delete, owner=owner, checksum=checksum, exclusions=exclusions)
+    selector = build_volume_selector(endpoints.name, None, Node=node)
+    if uploads and not no_ignore:
+        label = f"the folder {endpoints.folder_as_typed}"
+        warn_about_private_files(session.output, folder, label, exclusions.skipped, dockerignore=False)
+    sent: list[int] = []
+    changes: list[tuple[str, str]] = []
+    try:
+        if dry_run:
+            run, changes = _list_changes(session, endpoints, selector, options)
+        else:
+            if uploads:
+                selector = build_volume_selector(
+                    endpoints.name, get_or_create_volume(session, selector)["ID"]
+                )
+            run = retry_while_unreachable(
+                partial(_run_sync_pass, session, endpoints, selector, sent.append, options), lambda: sum(sent)
+            )
+    except FileOperationError as error:
+        raise Refusal(error.code, str(error)) from None
+    except OSError as error:
+        raise Refusal("sync_failed", f"{os.fsdecode(error.filename or folder)}: {error.strerror}") from None
+    # The links of a download can only be followed once they are here.
+    links = run.links if uploads or not dry_run else []
+    return SyncResult(
+        total_bytes=run.stats.total_bytes,
+        sent_bytes=run.stats.sent_bytes,
+        deleted=run.deleted,
+        left_out=[f"{what} ({count})" for what, count in run.stats.left_out.items()],
+        broken_links=list(describe_broken_links(folder, links, exclusions.skipped)),
+        changed_while_read=run.stats.unsteady,
+        changes=changes,
+    )
+
+
+def _list_changes(
+    session: SiteSession, endpoints: SyncEndpoints, selector: Mapping[str, object], options: SyncOptions
+) -> tuple[SyncPass, list[tuple[str, str]]]:
+    """List the changes. Both sides are only read, and an empty folder stands for a target that does not exist yet."""
+    with ExitStack() as stack:
+        open_folder = partial(_open_folder, stack, sends=True, exclusions=options["exclusions"])
+        target = open_folder(Path(stack.enter_context(TemporaryDirectory())))
+        if not endpoints.uploads:
+            source = stack.enter_context(_open_volume(session, endpoints, selector, "download"))
+            if endpoints.folder.exists():
+                target = open_folder(endpoints.folder)
+        else:
+            source = open_folder(endpoints.folder)
+            if existing := find_volume(session, selector):
+                selector = build_volume_selector(endpoints.name, existing["ID"])
+                try:
+                    target = stack.enter_context(_open_volume(session, endpoints, selector, "download"))
+                except FileOperationError as error:
+                    # A file in the folder's place has the same code, and would stop the sync.
+                    if error.code != "not_found" or is_not_a_folder_error(str(error)):
+                        raise
+            else:
+                session.output.log(f"would create the volume {endpoints.name}")
+        run = DryRun(source, target, lambda sent_bytes: None, **options)
+        return run, [(action, decode_path(path)) for action, path in run.list_changes()]
+
+
+@contextmanager
+def _open_volume(
+    session: SiteSession, endpoints: SyncEndpoints, selector: Mapping[str, object], action: str
+) -> Iterator[TransferEndpoint]:
+    ticket = session.call(FILES, {**selector, "Files": action, "Path": endpoints.path})
+    with RemoteFileOperation(session, ticket["Path"]) as work:
+        end = TransferEndpoint(_OperationStream(work), endpoints.name, lambda: None)
+        end.read_greeting()
+        yield end
+        work.end_input()
+        work.finish()
+
+
+def _open_folder(stack: ExitStack, folder: Path, *, sends: bool, exclusions: Exclusions) -> TransferEndpoint:
+    stack.callback(os.close, handle := os.open(folder, os.O_RDONLY | os.O_DIRECTORY))
+    return LocalEndpoint(handle, sends=sends, exclusions=exclusions)
+
+
+def _run_sync_pass(
+    session: SiteSession,
+    endpoints: SyncEndpoints,
+    selector: Mapping[str, object],
+    sent: Callable[[int], None],
+    options: SyncOptions,
+) -> SyncPass:
+    with ExitStack() as stack:
+        remote = stack.enter_context(
+            _open_volume(session, endpoints, selector, "upload" if endpoints.uploads else "download")
+        )
+        endpoints.folder.mkdir(parents=True, exist_ok=True)
+        local = _open_folder(
+            stack, endpoints.folder, sends=endpoints.uploads, exclusions=options["exclusions"]
+        )
+        source, target = (local, remote) if endpoints.uploads else (remote, local)
+        progress = stack.enter_context(session.output.track_transfer("syncing", source.call(int, "total")[0]))
+
+        def on_progress(sent_bytes: int) -> None:
+            sent(sent_bytes)
+            progress.add(run.stats.read_bytes + run.stats.skipped_bytes - progress.done)
+
+        run = SyncPass(source, target, on_progress, **options)
+        run.run(last=True, flush=False)
+    return run
+
+
+@dataclass(frozen=True, slots=True)
+class _OperationStream:
+    """The work on the volume, as an end of a transfer uses it."""
+
+    work: RemoteFileOperation
+
+    def read(self) -> tuple[str, bytes] | None:
+        return ("stdout", data) if (data := self.work.read()) else None
+
+    def write(self, data: bytes) -> None:
+        self.work.write(data)
+
+    def close_input(self) -> None:
+        self.work.end_input()

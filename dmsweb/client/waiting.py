@@ -1,0 +1,116 @@
+"""Waits for work on a site. `run`, `--wait` and the Python API all do that through `watch_site`."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, TypeVar, cast
+
+from capabilities.rules.refusal import Refusal
+from deployments.rules.states import TERMINAL
+from dmsweb.client import answers
+from dmsweb.client.retry import TRANSIENT_CODES
+from dmsweb.client.session import SiteSession
+
+if TYPE_CHECKING:
+
+    class AwaitedDeployment(answers.DeploymentDetail, total=False):
+        """A deployment after a wait. `unwell` are its services that have failed too often."""
+
+        timed_out: bool
+        unwell: list[answers.Allocation]
+
+
+State = TypeVar("State")
+POLL_S, POLL_MAX_S = 0.1, 0.5
+# A service that ended so often in a row before it was up is no longer waited for. Its pauses are 8 s long by then.
+EARLY_ENDS_MAX = 4
+
+
+def watch_site(
+    session: SiteSession, fetch: Callable[[], State], timeout_s: float | None = None
+) -> Iterator[State]:
+    """Yield what `fetch` reads: at once, and again whenever it may have changed, until the time is over.
+
+    The session decides for how long the site may be away. If it is away when the time is over, that error is raised.
+    """
+    started_at = time.monotonic()
+    deadline = math.inf if timeout_s is None else started_at + timeout_s
+    away_since = math.inf
+    while True:
+        try:
+            state = fetch()
+        except Refusal as refusal:
+            now = time.monotonic()
+            away_since = min(away_since, now)
+            if not (is_outage(refusal) and now < deadline and session.prepare_retry(now - away_since)):
+                raise
+        else:
+            away_since = math.inf
+            yield state
+            if time.monotonic() > deadline:
+                return
+        sleep_before_next_poll(started_at)
+
+
+def is_outage(refusal: Refusal) -> bool:
+    """Return whether the site is away, as during a restart. A proxy then answers in its place."""
+    return refusal.code in TRANSIENT_CODES or refusal.status in (502, 503, 504)
+
+
+def wait_until_settled(
+    session: SiteSession,
+    deployment_id: str,
+    timeout_s: float | None,
+    on_poll: Callable[[], None] = lambda: None,
+) -> AwaitedDeployment:
+    """Wait until all services of the deployment are up, one has failed too often, or the deployment has ended.
+
+    Returns the deployment as last seen. `timed_out` is added if the time was over, and `unwell` holds the services that
+    failed too often.
+    """
+
+    def fetch() -> tuple[AwaitedDeployment, bool]:
+        document = cast("AwaitedDeployment", session.deployment(deployment_id))
+        on_poll()
+        if document["status"] in TERMINAL:
+            return document, True
+        if document["only_tasks"] or not (document["status"] == "Running" or document["running_at"]):
+            return document, False
+        rows = fetch_services(session, deployment_id)
+        if failing := [row for row in rows if _has_failed_too_often(row)]:
+            return document | {"unwell": failing}, True
+        return document, document["status"] == "Running" and all(map(is_instance_up, rows))
+
+    for document, is_settled in watch_site(session, fetch, timeout_s):
+        if is_settled:
+            return document
+    return document | {"timed_out": True}
+
+
+def sleep_before_next_poll(started_at: float) -> None:
+    """Sleep until the next look: a thirtieth of the time since `started_at`. So a long wait costs the site little."""
+    time.sleep(min(POLL_MAX_S, max(POLL_S, (time.monotonic() - started_at) / 30)))
+
+
+def fetch_services(session: SiteSession, deployment_id: str) -> list[answers.Allocation]:
+    return [row for row in fetch_allocations(session, deployment_id) if row["type"] == "service"]
+
+
+def fetch_allocations(session: SiteSession, deployment_id: str) -> list[answers.Allocation]:
+    return session.pages("/allocations/", deployment=deployment_id)
+
+
+def is_instance_up(row: answers.Allocation) -> bool:
+    """Return whether a service is up or has ended. Release 0.1 does not send `up_at`; there, running counts as up."""
+    if row.get("restart_why"):  # its facts may still be those of the attempt before
+        return False
+    return row["status"] != "pending" and (row["status"] != "running" or row.get("up_at", True) is not None)
+
+
+def _has_failed_too_often(row: answers.Allocation) -> bool:
+    return bool(
+        (row["status"] == "failed" and not row.get("restart_why"))
+        or row.get("early_ends", 0) >= EARLY_ENDS_MAX
+    )
