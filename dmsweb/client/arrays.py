@@ -1,10 +1,11 @@
-"""Reads arrays and their tasks from the site."""
+"""The requests about arrays and their tasks."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from capabilities.rules.refusal import Refusal
 from deployments.operations.array.rules.progress import format_task_counts
 from dmsweb.client import answers
 from dmsweb.client.retry import retry_while_unreachable
@@ -38,3 +39,34 @@ def format_array_progress(array: answers.ArrayView) -> str:
     """Return the numbers of an array's tasks in words."""
     ended = {"done": array["Done"], "failed": array["Failed"], "cancelled": array["Cancelled"]}
     return format_task_counts(array["Total"], running=array["Running"], waiting=array["Waiting"], **ended)
+
+
+def build_array_fields(
+    indices: str | None,
+    *,
+    lines: Sequence[str] | None = None,
+    grid: Sequence[str] = (),
+    retries: int | None = None,
+    retry_pause_s: float | None = None,
+) -> dict[str, object]:
+    """Return the fields of the request for an array. Raises Refusal for wrong tasks, before anything is uploaded."""
+    from deployments.operations.array.rules.tasks import ArrayTaskSet  # it loads the model of ensembles
+
+    ArrayTaskSet.parse(indices or "", lines, grid)
+    fields = {
+        "Indices": indices,
+        "Lines": lines,
+        "Retries": retries,
+        "RetryPauseSeconds": retry_pause_s,
+        "Grid": list(grid) or None,
+    }
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def cancel_array(session: SiteSession, key: str) -> None:
+    """Cancel an array, unless it has ended."""
+    try:
+        session.call("/dms/node/deployment/array/cancel", {"ID": key})
+    except Refusal as refusal:
+        if refusal.code != "array_not_running":
+            raise

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.client import answers
+from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.session import SiteSession
 from node.pages.rules.states import get_deployment_state_label
 
@@ -62,3 +63,17 @@ def format_machine_name(allocation: answers.Machine) -> str:
     """Return the node of an allocation, with its site if that is another one and has a different name."""
     node, site = allocation["node"], allocation["site_name"]
     return node if site in ("", node) else f"{node} of {site}"
+
+
+def choose_instance(rows: Sequence[answers.Allocation], name: str) -> answers.Allocation | None:
+    """Return the instance with this name, or the only one; None if nothing is placed. Raises Refusal."""
+    if not rows:
+        return None
+    matching = [row for row in rows if row["name"] == name] or filter_instances_by_name(
+        rows, [name] if name else []
+    )
+    if len(matching) > 1:
+        names = [row["name"] for row in matching]
+        choices = names if len(set(names)) == len(names) else map(format_full_name, matching)
+        raise InvalidArgument(f"name one service: {', '.join(choices)}")
+    return matching[0]

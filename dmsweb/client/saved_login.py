@@ -54,3 +54,11 @@ class SavedLogin:
 
 def _get_login_path(home: Home) -> Path:
     return home.root / FILE
+
+
+def apply_saved_login(home: Home, url: str, token: str) -> tuple[str, str]:
+    """Return the address and the token to use: those of `login`, unless another site is named."""
+    saved = SavedLogin.load(home)
+    if saved is not None and (not url or saved.matches_link(url)):
+        return saved.url, token or saved.token
+    return url, token

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from capabilities.config.numbers import NUMBERS
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.problems import ProblemReport
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
 from deployments.spec.ensemble.text.placeholders import SECRET_DELIMITERS
@@ -18,15 +19,21 @@ from deployments.spec.ensemble.text.shorthand import (
     parse_volume_shorthand,
 )
 from deployments.spec.ensemble.text.source import decode_source, read_source_file
+from deployments.spec.formats.ignore import IgnoreRules
 from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv
 from deployments.spec.translate.project.interpolation import chain_variables
+from dmsweb.client.files.ignore import make_ignore_file_reader, warn_about_private_files
+from dmsweb.client.files.repository import fetch_repository_on_site
+from dmsweb.client.files.upload import upload_path
+from dmsweb.client.session import SiteSession
 
 ALLOCATION: Final = "main"
 NODE: Final = "here"
 LONGEST_NAME: Final = 60
 # The working directory of the command, if a folder was uploaded. A sandbox always has this one.
 FOLDER: Final = "/work"
-CPU, RAM = 0.5, "256MiB"
+CPU, RAM, DISK = 0.5, "256MiB", "512MiB"
+EXTRA_DISK_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -213,3 +220,28 @@ def dump_escaped_ensemble(ensemble: dict[str, Any]) -> str:
 
 def escape_placeholders(text: str) -> str:
     return text.replace("${", "$${").replace("$${secret:", "${secret:")
+
+
+def render_valid_ensemble(task: SingleTask) -> str:
+    """Return the text of the task's ensemble. Raises ShorthandError or Refusal, without asking a site."""
+    text = dump_escaped_ensemble(task.build_ensemble())
+    parse_ensemble(text).require_ensemble()
+    return text
+
+
+def upload_task_folder(session: SiteSession, task: SingleTask, folder: Path | str, *, disk: str) -> str:
+    """Upload the task's folder, and return the ensemble that runs in it. Without `disk`, the folder decides that."""
+    digest, size = _upload_or_fetch_folder(session, folder)
+    task = replace(task, folder=digest, disk=disk or f"{size + EXTRA_DISK_BYTES}B")
+    return dump_escaped_ensemble(task.build_ensemble())
+
+
+def _upload_or_fetch_folder(session: SiteSession, folder: Path | str) -> tuple[str, int]:
+    """Upload a folder, or let the site fetch a repository; return the digest and the size of the files."""
+    if isinstance(folder, str):
+        fetched = fetch_repository_on_site(session, folder)
+        return fetched.digest, fetched.size
+    ignored = IgnoreRules.for_upload(make_ignore_file_reader(folder))
+    warn_about_private_files(session.output, folder, f"the folder {folder}", ignored)
+    scanned = upload_path(session, folder, str(folder), ignored=ignored, dated=True)
+    return scanned.digest, scanned.bundle.size

@@ -13,11 +13,6 @@ own_machines_option = click.option(
 )
 
 
-def build_machines_field(*, own: bool) -> dict[str, str]:
-    """Return the member of a request for `--own-machines`. Sites of earlier releases refuse it, and so run nothing."""
-    return {"Machines": "own"} if own else {}
-
-
 @cli_command(
     "own-machines",
     help="With on, keep all your work on the machines of this site; off allows other owners again. Without either, "

@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 import click
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.accounts.consent import build_machines_field
-from dmsweb.cli.common.on_option import build_on_field
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client import answers
-from dmsweb.client.optional_requests import is_missing_or_forbidden
+from dmsweb.client.submission import Submitter
 from node.capability.rules.money import ABOVE_LIMIT, InvalidSettingError, Money
-
-PRICE: Final = "/dms/node/deployment/price"
 
 accept_price_option = click.option(
     "--yes", is_flag=True, help="Deploy without a question, whatever it costs."
@@ -53,20 +49,9 @@ def confirm_price(
 
     `call_with_price_confirmation` asks whoever was not asked here.
     """
-    if yes:
-        return True
-    try:
-        reason = session.call(
-            PRICE, {"Ensemble": ensemble, **build_machines_field(own=own), **build_on_field(on)}
-        ).get("Ask")
-    except Refusal as refusal:
-        # Sites of earlier releases do not know the question, and some tokens may only deploy.
-        if is_missing_or_forbidden(refusal):
-            return False
-        raise
-    if reason:
-        _prompt_to_deploy(session, reason)
-    return bool(reason)
+    submitter = create_submitter(session, yes=yes)
+    submitter.check_price(ensemble, own=own, on=on)
+    return submitter.price_accepted
 
 
 @answers.of_helper
@@ -74,15 +59,12 @@ def call_with_price_confirmation(
     session: Session, path: str, payload: Mapping[str, object], *, yes: bool
 ) -> object:
     """Invoke a behavior that deploys something. If the site refuses because of the price, ask and invoke it again."""
-    try:
-        return session.call(path, payload)
-    except Refusal as refusal:
-        if refusal.code != ABOVE_LIMIT:
-            raise
-        if not yes:
-            _prompt_to_deploy(session, refusal.detail)
-    # Only sites that refuse so know this member.
-    return session.call(path, {**payload, "Agreed": True})
+    return create_submitter(session, yes=yes).call(path, payload)
+
+
+def create_submitter(session: Session, *, yes: bool) -> Submitter:
+    """Return a submitter that asks about the price on the terminal."""
+    return Submitter(session, lambda reason: _prompt_to_deploy(session, reason), price_accepted=yes)
 
 
 def _prompt_to_deploy(session: Session, reason: str) -> None:

@@ -12,8 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal
-from dmsweb.cli.accounts.price import call_with_price_confirmation
+from dmsweb.cli.accounts.price import create_submitter
 from dmsweb.cli.array.options import ArrayOptions
 from dmsweb.cli.array.queries import build_tasks_table
 from dmsweb.cli.common.output import (
@@ -27,7 +26,13 @@ from dmsweb.cli.common.progress import ERASE, LOG_EVERY_S
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.run.watch import EXIT_INTERRUPTED
 from dmsweb.client import answers
-from dmsweb.client.arrays import ENDED, fetch_array_info, fetch_array_tasks, format_array_progress
+from dmsweb.client.arrays import (
+    ENDED,
+    cancel_array,
+    fetch_array_info,
+    fetch_array_tasks,
+    format_array_progress,
+)
 from dmsweb.client.files.task_folders import TaskFolders
 from dmsweb.client.waiting import watch_site
 
@@ -38,9 +43,8 @@ FAILED_SHOWN: Final = 5
 def submit_array_request(
     session: Session, payload: Mapping[str, object], options: ArrayOptions, *, yes: bool
 ) -> answers.ArrayView:
-    """Submit the request for one deployment as an array, and return that. Its tasks always use the queue."""
-    request = {**{name: value for name, value in payload.items() if name != "Queue"}, **options.members}
-    return call_with_price_confirmation(session, "/dms/node/deployment/array/new", request, yes=yes)["Array"]
+    """Submit the request for one deployment as an array, and return that."""
+    return create_submitter(session, yes=yes).submit_array(payload, options.members)
 
 
 def print_submitted_array(session: Session, array: answers.ArrayView) -> None:
@@ -73,11 +77,7 @@ def follow_new_array(
         session.interrupted, code = False, EXIT_INTERRUPTED
     if code in (EXIT_INTERRUPTED, EXIT_TIMED_OUT):
         session.output.log("cancelling the array; press Ctrl-C to return without waiting")
-        try:
-            session.call("/dms/node/deployment/array/cancel", {"ID": array["ID"]})
-        except Refusal as refusal:
-            if refusal.code != "array_not_running":
-                raise
+        cancel_array(session, array["ID"])
         follower.wait_until_finished(None)
     if remove and code == EXIT_DONE:
         os.sync()  # the site's copy is deleted next

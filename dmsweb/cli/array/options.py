@@ -15,6 +15,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.chain.rules import parse_after_options
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.text_files import read_text
+from dmsweb.client.arrays import build_array_fields
 
 LINES_MAX_BYTES: Final = NUMBERS.request_max_bytes // 2
 _OPTIONS: Final = (
@@ -88,15 +89,10 @@ def array_options(command: Callable[..., Any]) -> Callable[..., Any]:
                     "--retries, --retry-pause and --into need --array, --array-file or --grid"
                 )
             return command(*args, array=None, **others)
-        from deployments.operations.array.rules.tasks import ArrayTaskSet  # it loads the model of ensembles
-
         lines = None if array_file is None else _read_array_file(array_file)
-        ArrayTaskSet.parse(indices or "", lines, grid)  # before anything is uploaded
-        fields = {"Indices": indices, "Lines": lines, "Retries": retries, "RetryPauseSeconds": retry_pause}
-        request_fields: dict[str, object] = {
-            name: value for name, value in fields.items() if value is not None
-        }
-        request_fields |= {"Grid": list(grid)} if grid else {}
+        request_fields = build_array_fields(
+            indices, lines=lines, grid=grid, retries=retries, retry_pause_s=retry_pause
+        )
         return command(*args, array=ArrayOptions(request_fields, into), **others)
 
     return functools.reduce(lambda so_far, option: option(so_far), reversed(_OPTIONS), wrapper)

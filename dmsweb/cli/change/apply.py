@@ -7,15 +7,16 @@ from collections.abc import Mapping, Sequence
 import click
 
 from deployments.spec.ensemble.parse import has_schedule
-from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
+from dmsweb.cli.accounts.consent import own_machines_option
 from dmsweb.cli.change.updates import UPDATE, ChangeOptions, change_options, print_change_plan, submit_change
-from dmsweb.cli.common.on_option import build_on_field, on_option
+from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.deploy import submit_and_report
 from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text, source_options
 from dmsweb.cli.files.volume_backups import back_up_deployment_volumes
 from dmsweb.cli.run.schedule import submit_schedule
 from dmsweb.client.files.uploads import Uploads
+from dmsweb.client.submission import build_machines_field, build_on_field
 
 
 @cli_command(

@@ -18,8 +18,3 @@ on_option = click.option(
     callback=_reject_empty_name,
     help="Run only on this machine, or on the machines of this site, as `machines` names them.",
 )
-
-
-def build_on_field(on: str) -> dict[str, str]:
-    """Return the field of a request for `--on`. Sites before release 0.5 refuse it, and so run nothing."""
-    return {"On": on} if on else {}

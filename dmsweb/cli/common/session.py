@@ -26,7 +26,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import run_confirmed
 from dmsweb.cli.common.output import Output
-from dmsweb.client.saved_login import SavedLogin
+from dmsweb.client.saved_login import apply_saved_login
 from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
 from node.actors.rules.impact import FIELD
@@ -273,9 +273,7 @@ def cli_command(
 
 def use_saved_login(session: Session) -> None:
     """Use the site of `login`, unless another one is named."""
-    saved = SavedLogin.load(session.home)
-    if saved is not None and (not session.url or saved.matches_link(session.url)):
-        session.url, session.token = saved.url, session.token or saved.token
+    session.url, session.token = apply_saved_login(session.home, session.url, session.token)
 
 
 def create_command_group(name: str, *, help: str, cls: type[DmsGroup] = DmsGroup) -> click.Group:

@@ -9,11 +9,11 @@ from click.core import ParameterSource
 
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.parse import has_schedule
-from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
+from dmsweb.cli.accounts.consent import own_machines_option
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation, confirm_price
 from dmsweb.cli.array.follower import ArrayFollower, print_submitted_array, submit_array_request
 from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
-from dmsweb.cli.common.on_option import build_on_field, on_option
+from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import fetch_display_name
@@ -27,6 +27,7 @@ from dmsweb.cli.deployment.source import (
 from dmsweb.cli.deployment.waiting import wait_and_report_outcome
 from dmsweb.cli.run.schedule import submit_schedule, timing_options
 from dmsweb.client.files.uploads import Uploads
+from dmsweb.client.submission import DeploymentOptions
 
 
 @cli_command("deploy", help="Deploy an ensemble or a compose file. The site chooses the nodes that run it.")
@@ -112,26 +113,19 @@ def deploy(
         raise click.UsageError("a schedule excludes --after")
     yes = confirm_price(session, text, yes=yes, own=own_machines, on=on)
     uploads.upload(session)
-    payload: dict[str, object] = {
-        "Ensemble": text,
-        **build_machines_field(own=own_machines),
-        **build_on_field(on),
-        **after,
-    }
-    if name:
-        payload["Name"] = name
-    if deadline is not None:
-        payload["DeadlineSeconds"] = deadline
-    if max_runtime is not None:
-        payload["MaxRuntimeSeconds"] = max_runtime
-    if team is not None:
-        payload["Team"] = team
-    if queue or queue_for is not None:
-        payload["Queue"] = True
-    if queue_for is not None:
-        payload["QueueSeconds"] = queue_for
-    if replace:
-        payload["Replace"] = True
+    options = DeploymentOptions(
+        name=name,
+        on=on,
+        own_machines=own_machines,
+        after=after,
+        queue=queue,
+        queue_s=queue_for,
+        deadline_s=deadline,
+        max_runtime_s=max_runtime,
+        team=team,
+        replace=replace,
+    )
+    payload = options.build_request() | {"Ensemble": text}
     if array is not None:
         submitted_array = submit_array_request(session, payload, array, yes=yes)
         if wait or array.into:

@@ -11,9 +11,9 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
+from dmsweb.cli.accounts.consent import own_machines_option
 from dmsweb.cli.common.completion import complete_deployment_names
-from dmsweb.cli.common.on_option import build_on_field, on_option
+from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, build_node_request, cli_command
@@ -27,6 +27,7 @@ from dmsweb.cli.deployment.source import (
 from dmsweb.cli.node.machine import STORED, build_resources_table
 from dmsweb.client import answers
 from dmsweb.client.files.uploads import Uploads
+from dmsweb.client.submission import build_machines_field, build_on_field
 
 
 @cli_command(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import heapq
 import queue
-import re
 import sys
 import tempfile
 import threading
@@ -21,38 +20,15 @@ from dmsweb.cli.common.output import LogSanitizer
 from dmsweb.cli.common.session import Session
 from dmsweb.client import answers
 from dmsweb.client.instances import UNENDED, fetch_instances, format_full_name, matches_instance_name
+from dmsweb.client.logs import STAMP, build_log_path, iter_whole_lines
 from dmsweb.client.transport import Transport
 
-STAMP = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z) ")
-LINE_MAX_BYTES = 1 << 20
 IN_MEMORY_BYTES = 1 << 20
 # A slow reader of the output holds the readers of the logs back.
 WAITING_MAX = 64
 POLL_S = 1.0
 # While a deployment has one of these, further instances may come.
 CHANGING = frozenset({"Preparing", "Committing", "Provisioning", "Updating"})
-
-
-def build_log_path(row: answers.Allocation) -> str:
-    """Return the address of an instance's log. Earlier releases have no instances."""
-    return f"/allocations/{row.get('instance') or row['id']}/logs/"
-
-
-def iter_whole_lines(frames: Iterable[Frame]) -> Iterator[Frame]:
-    """Yield the notices, and the text in whole lines. An endless line is broken."""
-    rest = b""
-    for kind, chunk in frames:
-        if kind == NOTICE:
-            yield kind, chunk
-            continue
-        whole, newline, rest = (rest + chunk).rpartition(b"\n")
-        if newline:
-            yield kind, whole + newline
-        if len(rest) > LINE_MAX_BYTES:
-            yield kind, rest + b"\n"
-            rest = b""
-    if rest:
-        yield kind, rest + b"\n"
 
 
 @dataclass(slots=True)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,13 +15,13 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU
 from deployments.spec.ensemble.text.shorthand import ShorthandError
-from deployments.spec.formats.ignore import IgnoreRules
-from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
+from dmsweb.cli.accounts.consent import own_machines_option
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation, confirm_price
 from dmsweb.cli.array.follower import follow_new_array, print_submitted_array, submit_array_request
 from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
 from dmsweb.cli.common.command_line import get_split_arguments
 from dmsweb.cli.common.gpu_option import GpuShorthand
+from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.options import FiniteNumber, Seconds
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import fetch_display_name
@@ -32,27 +31,25 @@ from dmsweb.cli.files.stdin import StdinFeeder, has_input, is_input_ready
 from dmsweb.cli.run.docker_syntax import DockerSize, RunCommand
 from dmsweb.cli.run.schedule import submit_schedule, timing_options
 from dmsweb.cli.run.watch import EXIT_DMS_ERROR, RunWatcher
-from dmsweb.client.files.ignore import make_ignore_file_reader, warn_about_private_files
-from dmsweb.client.files.repository import fetch_repository_on_site
 from dmsweb.client.files.results import ResultMapping, ResultsDownloader
-from dmsweb.client.files.upload import upload_path
 from dmsweb.client.single_task import (
     CPU,
+    DISK,
     RAM,
     SingleTask,
     dump_escaped_ensemble,
     escape_placeholders,
     resolve_env_options,
+    upload_task_folder,
 )
+from dmsweb.client.submission import DeploymentOptions
 
-DISK = "512MiB"
 STANDALONE_OPTIONS = frozenset(
     {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull", "sleep_after"}
-    | {"stop_timeout", "fresh_results"}
+    | {"stop_timeout", "fresh_results", "on"}
 )
 CONTAINER_OPTIONS = frozenset({"workdir", "user", "shm_size", "datasets", "sleep_after", "stop_timeout"})
 SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
-EXTRA_DISK_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
 
 
 @cli_command(
@@ -219,6 +216,7 @@ EXTRA_DISK_BYTES = 512 << 20  # the default disk beyond the size of an uploaded 
 @after_options
 @array_options
 @timing_options
+@on_option
 @own_machines_option
 @accept_price_option
 def run(
@@ -247,6 +245,7 @@ def run(
     after: dict[str, object],
     array: ArrayOptions | None,
     times: dict[str, str],
+    on: str,
     own_machines: bool,
     yes: bool,
     **options: Any,
@@ -304,10 +303,9 @@ def run(
         downloader = (
             ResultsDownloader(session, result_mappings) if result_mappings and not (detach or array) else None
         )
-        payload: dict[str, object] = {"Queue": True} if queue else {}
-        payload |= build_machines_field(own=own_machines) | after
-        if deadline is not None:
-            payload["DeadlineSeconds"] = deadline
+        payload = DeploymentOptions(
+            on=on, own_machines=own_machines, after=after, queue=queue, deadline_s=deadline
+        ).build_request()
         if service:
             from dmsweb.cli.run.one_off import (  # they load the compose reader
                 schedule_one_off,
@@ -321,11 +319,9 @@ def run(
             key = submit_one_off(session, payload, deployment, files, yes=yes)["EnsembleID"]
         else:
             parse_ensemble(text).require_ensemble()
-            yes = confirm_price(session, text, yes=yes, own=own_machines)
+            yes = confirm_price(session, text, yes=yes, own=own_machines, on=on)
             if folder is not None:
-                digest, bytes_ = _upload_or_fetch_folder(session, folder)
-                size = disk or f"{bytes_ + EXTRA_DISK_BYTES}B"
-                text = dump_escaped_ensemble(replace(task, folder=digest, disk=size).build_ensemble())
+                text = upload_task_folder(session, task, folder, disk=disk)
             if array is not None:
                 submitted_array = submit_array_request(session, payload | {"Ensemble": text}, array, yes=yes)
                 if detach:
@@ -408,17 +404,6 @@ def _build_one_off_fields(task: SingleTask) -> dict[str, Any]:
         "Stdin": task.stdin,
         "Name": task.name,
     } | ({"TTY": True} if task.tty else {})  # sites before release 0.4 refuse the member
-
-
-def _upload_or_fetch_folder(session: Session, folder: Path | str) -> tuple[str, int]:
-    """Upload a folder, or let the site fetch a repository; return the digest and the size of the files."""
-    if isinstance(folder, str):
-        fetched = fetch_repository_on_site(session, folder)
-        return fetched.digest, fetched.size
-    ignored = IgnoreRules.for_upload(make_ignore_file_reader(folder))
-    warn_about_private_files(session.output, folder, f"the folder {folder}", ignored)
-    scanned = upload_path(session, folder, str(folder), ignored=ignored, dated=True)
-    return scanned.digest, scanned.bundle.size
 
 
 def _split_image_and_command(words: tuple[str, ...], executor: str) -> tuple[str, tuple[str, ...]]:

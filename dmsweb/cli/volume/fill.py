@@ -10,11 +10,12 @@ from urllib.parse import urlsplit
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.accounts.consent import build_machines_field, own_machines_option
+from dmsweb.cli.accounts.consent import own_machines_option
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.volume import volume
 from dmsweb.cli.volume.sync import volume_node_option
+from dmsweb.client.submission import build_machines_field
 from dmsweb.client.volumes.lookup import build_volume_selector, get_or_create_volume
 
 MOUNTED: Final = "/volume"

@@ -53,6 +53,13 @@ class ResultMapping:
         same = path.rpartition("/")[2] if path.startswith("/") else path
         return cls(path, Path(here or same).expanduser(), bool(here))
 
+    @classmethod
+    def for_folder(cls, path: str, folder: Path) -> Self:
+        """Return the place that `parse` gives a path without HERE, but below `folder`."""
+        path = path.rstrip("/") or path
+        same = path.rpartition("/")[2] if path.startswith("/") else path
+        return cls(path, folder / make_safe_relative_path(same), chosen=False)
+
     def resolve_destination(self) -> Path:
         """Return the place without links. Raise Refusal if one leads away from the caller's folder unasked."""
         real_path = Path(os.path.realpath(self.here))
@@ -88,8 +95,11 @@ class ResultsDownloader:
         }
         self._untouched = {(name, size, changed // NS) for name, _, size, changed in self._before}
 
-    def download(self, deployment: str, allocation: str) -> bool:
-        """Unpack the results of an ended allocation. Return whether all have come; the others are named."""
+    def download(self, deployment: str, allocation: str, *, only_requested: bool = False) -> bool:
+        """Unpack the results of an ended allocation. Return whether all have come; the others are named.
+
+        With `only_requested`, what the allocation's other results lack does not count.
+        """
         for mapping in self._mappings:
             try:
                 retry_while_unreachable(partial(self._download_path, allocation, mapping, deployment[:8]))
@@ -101,7 +111,7 @@ class ResultsDownloader:
         events = self._session.pages("/events/", allocation=allocation, kind="results")
         data = events[0]["data"] if events else {"places": (), "left_out": ()}
         left = AttemptResults(places=tuple(data["places"]), left_out=tuple(data["left_out"]))
-        self.problems += left.left_out
+        self.problems += self._list_requested_losses(left) if only_requested else left.left_out
         for text in dict.fromkeys(self.problems):
             self._session.output.report_problem(self._problem_prefix + text)
         places = [*filter(None, left.places if self._left_on_site else ()), *left.retained_paths]
@@ -111,6 +121,14 @@ class ResultsDownloader:
                 f"the site keeps them: {DMS} cp {shlex.quote(f'{deployment[:8]}:{place}')} PLACE"
             )
         return not self.problems
+
+    def _list_requested_losses(self, left: AttemptResults) -> list[str]:
+        paths = []
+        for mapping in self._mappings:
+            # Only the node knew where a relative path begins. If no place ends in it, every loss counts.
+            matching = [place for place in left.places if place.endswith(f"/{mapping.path}")]
+            paths += [mapping.path] if mapping.path.startswith("/") else matching or ["/"]
+        return [text for path in paths for text in left.list_losses_below(path)]
 
     def confirm_saved(self) -> bool:
         """Say whether the site's copy may be deleted. Wait until the one here is on the disk."""

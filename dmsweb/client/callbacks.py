@@ -1,0 +1,62 @@
+"""Passes the messages and the progress of the Python API to the caller's functions."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
+
+from dmsweb.client.reporting import ByteCounter
+
+# Only INFO is used: Python prints warnings even if a program has not set up logging.
+logger = logging.getLogger("dmsweb.client")
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """How far an upload, a download or a sync is. `total_bytes` is None if the size is unknown."""
+
+    label: str
+    done_bytes: int
+    total_bytes: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class CallbackReporter:
+    """Implements `Reporter` without printing."""
+
+    on_message: Callable[[str], object] | None
+    on_progress: Callable[[Progress], object] | None
+
+    def log(self, text: str) -> None:
+        """Report a step or a warning."""
+        logger.info("%s", text)
+        if self.on_message is not None:
+            self.on_message(text)
+
+    def report_problem(self, text: str) -> None:
+        """Report a failure. The API raises an exception for it when the rest of the work is done."""
+        self.log(text)
+
+    def track_transfer(self, label: str, total: int = 0) -> AbstractContextManager[ByteCounter]:
+        """Return the counter of a transfer."""
+        return nullcontext(_CallbackCounter(label, total or None, self.on_progress))
+
+
+class _CallbackCounter:
+    def __init__(
+        self, label: str, total: int | None, on_progress: Callable[[Progress], object] | None
+    ) -> None:
+        self.done = 0
+        self._label = label
+        self._total = total
+        self._on_progress = on_progress
+        self._lock = threading.Lock()
+
+    def add(self, size: int) -> None:
+        with self._lock:
+            self.done += size
+            if size and self._on_progress is not None:
+                self._on_progress(Progress(self._label, self.done, self._total))

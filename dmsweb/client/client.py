@@ -1,0 +1,405 @@
+"""`Client`: the entry point of the Python API."""
+
+from __future__ import annotations
+
+import builtins
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Literal, NoReturn, Self, TypedDict, Unpack, overload
+
+from capabilities.rules.refusal import Refusal
+from deployments.rules.states import UNFINISHED
+from deployments.spec.ensemble.parse import has_schedule
+from deployments.spec.ensemble.text.shorthand import ShorthandError
+from dmsweb.client import answers, arguments
+from dmsweb.client.api_session import ApiSession
+from dmsweb.client.arguments import Awaited, Grid, StrPath, list_texts
+from dmsweb.client.arrays import build_array_fields, fetch_array_info
+from dmsweb.client.callbacks import CallbackReporter, Progress
+from dmsweb.client.errors import InvalidArgument
+from dmsweb.client.files.compose import ComposeFiles
+from dmsweb.client.files.source import finish_ensemble_text, read_project_files
+from dmsweb.client.files.uploads import Uploads
+from dmsweb.client.job import Job
+from dmsweb.client.job_array import JobArray
+from dmsweb.client.machines import Machine, fetch_machines
+from dmsweb.client.single_task import DISK, SingleTask, render_valid_ensemble, upload_task_folder
+from dmsweb.client.submission import DeploymentOptions, Submitter
+from dmsweb.client.volumes.sync import SyncEndpoints, SyncResult, sync_volume
+from dmsweb.home import Home
+from node.capability.rules.money import ABOVE_LIMIT
+
+
+class RunOptions(TypedDict, total=False):
+    """The keyword arguments of `Client.run` that a job and an array share."""
+
+    name: str
+    upload: StrPath | None
+    results: str | Iterable[str]
+    env: Mapping[str, object] | None
+    cpu: float | None
+    ram: str | None
+    disk: str | None
+    gpu: int | str
+    shm_size: str | None
+    volumes: str | Iterable[str]
+    datasets: str | Iterable[str]
+    ports: str | Iterable[str]
+    entrypoint: str | Sequence[str]
+    workdir: str
+    user: str
+    pull: Literal["missing", "always", "never"] | None
+    on: str | None
+    own_machines: bool
+    after: Awaited | Iterable[Awaited]
+    queue: bool
+    deadline: float | None
+    max_runtime: float | None
+    stop_timeout: float | None
+    team: str | None
+    accept_price: bool
+
+
+class Client:
+    """A connection to a site. It prints nothing, and threads may share it.
+
+    The site is `url`, else DMS_URL, else that of the saved login, else the one that runs on this machine. `token`
+    defaults to DMS_TOKEN, and `home`, the folder with the login, to DMS_HOME. `on_message` gets the steps and warnings
+    that the command line prints, and `on_progress` the progress of transfers. A wait gives up when the site has been
+    away for `outage_timeout` seconds.
+    """
+
+    def __init__(
+        self,
+        url: str | None = None,
+        token: str | None = None,
+        *,
+        home: StrPath | None = None,
+        on_message: Callable[[str], object] | None = None,
+        on_progress: Callable[[Progress], object] | None = None,
+        outage_timeout: float = 600.0,
+    ) -> None:
+        self._session = ApiSession(
+            Home(Path(home).expanduser().absolute()) if home else Home.from_environment(),
+            url or os.environ.get("DMS_URL", ""),
+            token or os.environ.get("DMS_TOKEN", ""),
+            CallbackReporter(on_message, on_progress),
+            outage_timeout,
+        )
+
+    def __repr__(self) -> str:
+        return f"<Client {self.url}>"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @property
+    def url(self) -> str:
+        """The address of the site."""
+        return self._session.client.url
+
+    def close(self) -> None:
+        """Close the idle connections. Jobs go on."""
+        self._session.client.http.clear()
+
+    @overload
+    def run(
+        self, image: str | None, command: str | Sequence[str] = (), **options: Unpack[RunOptions]
+    ) -> Job: ...
+
+    @overload
+    def run(
+        self,
+        image: str | None,
+        command: str | Sequence[str] = (),
+        *,
+        grid: Grid,
+        array: range | str | None = None,
+        max_parallel: int | None = None,
+        retries: int | None = None,
+        **options: Unpack[RunOptions],
+    ) -> JobArray: ...
+
+    @overload
+    def run(
+        self,
+        image: str | None,
+        command: str | Sequence[str] = (),
+        *,
+        array: range | str,
+        max_parallel: int | None = None,
+        retries: int | None = None,
+        **options: Unpack[RunOptions],
+    ) -> JobArray: ...
+
+    def run(
+        self,
+        image: str | None,
+        command: str | Sequence[str] = (),
+        *,
+        name: str = "",
+        upload: StrPath | None = None,
+        results: str | Iterable[str] = (),
+        env: Mapping[str, object] | None = None,
+        cpu: float | None = None,
+        ram: str | None = None,
+        disk: str | None = None,
+        gpu: int | str = 0,
+        shm_size: str | None = None,
+        volumes: str | Iterable[str] = (),
+        datasets: str | Iterable[str] = (),
+        ports: str | Iterable[str] = (),
+        entrypoint: str | Sequence[str] = (),
+        workdir: str = "",
+        user: str = "",
+        pull: Literal["missing", "always", "never"] | None = None,
+        on: str | None = None,
+        own_machines: bool = False,
+        after: Awaited | Iterable[Awaited] = (),
+        queue: bool = False,
+        deadline: float | None = None,
+        max_runtime: float | None = None,
+        stop_timeout: float | None = None,
+        team: str | None = None,
+        accept_price: bool = False,
+        grid: Grid | None = None,
+        array: range | str | None = None,
+        max_parallel: int | None = None,
+        retries: int | None = None,
+    ) -> Job | JobArray:
+        """Submit a command, and return without waiting for it. With `image=None` it runs in a sandboxed process.
+
+        The command works in a copy of the folder `upload`, and the site keeps the paths `results` for `download`.
+        `grid` makes a task for each combination of its values, and `array` one for each index. The other arguments are
+        the options of `dms run`; times are in seconds.
+        """
+        arguments.require_finite(
+            cpu=cpu, deadline=deadline, max_runtime=max_runtime, stop_timeout=stop_timeout
+        )
+        folder = arguments.parse_upload(upload)
+        if image is None and folder is not None:
+            raise InvalidArgument("upload needs an image: a sandbox gets no files")
+        array_fields = None
+        if grid is not None or array is not None:
+            indices = arguments.format_indices(array, max_parallel)
+            array_fields = build_array_fields(
+                indices or None, grid=arguments.format_grid(grid), retries=retries
+            )
+        elif (max_parallel, retries) != (None, None):
+            raise InvalidArgument("max_parallel and retries need a grid or an array")
+        options = DeploymentOptions(
+            on=arguments.parse_machine_name(on),
+            own_machines=own_machines,
+            after=arguments.build_after_field(after),
+            queue=queue,
+            deadline_s=deadline,
+            max_runtime_s=max_runtime,
+            team=team,
+        )
+        task = SingleTask(
+            executor="process" if image is None else "docker",
+            image=image or "",
+            command=arguments.split_command(command),
+            entrypoint=arguments.split_command(entrypoint),
+            name=name,
+            cpu=cpu,
+            ram=ram,
+            disk=disk or DISK,
+            gpus=str(gpu),
+            shm_size=shm_size,
+            environment=arguments.format_environment(env or {}),
+            ports=list_texts(ports),
+            volumes=list_texts(volumes),
+            datasets=list_texts(datasets),
+            results=[path.rstrip("/") or path for path in list_texts(results)],
+            workdir=workdir,
+            user=user,
+            pull=pull or "",
+            stop_timeout=stop_timeout,
+        )
+        try:
+            text = render_valid_ensemble(task)
+        except ShorthandError as error:
+            raise InvalidArgument(str(error).removeprefix("--")) from None
+        submitter = Submitter(self._session, _refuse_price, price_accepted=accept_price)
+        submitter.check_price(text, own=own_machines, on=options.on)
+        if folder is not None:
+            text = upload_task_folder(self._session, task, folder, disk=disk or "")
+        request = options.build_request() | {"Ensemble": text}
+        if array_fields is not None:
+            return JobArray(self._session, submitter.submit_array(request, array_fields))
+        return self._submit_job(submitter, request)
+
+    def deploy(
+        self,
+        files: StrPath | Iterable[StrPath] = (),
+        *,
+        name: str = "",
+        profiles: str | Iterable[str] = (),
+        env_files: StrPath | Iterable[StrPath] = (),
+        replace: bool = False,
+        strict: bool = False,
+        on: str | None = None,
+        own_machines: bool = False,
+        after: Awaited | Iterable[Awaited] = (),
+        queue: bool = False,
+        deadline: float | None = None,
+        max_runtime: float | None = None,
+        team: str | None = None,
+        accept_price: bool = False,
+    ) -> Job:
+        """Deploy an ensemble file or compose files with what they mount and build, and return without waiting.
+
+        The default is the compose file of the working directory. The arguments are the options of `dms deploy`.
+        """
+        arguments.require_finite(deadline=deadline, max_runtime=max_runtime)
+        options = DeploymentOptions(
+            name=name,
+            replace=replace,
+            on=arguments.parse_machine_name(on),
+            own_machines=own_machines,
+            after=arguments.build_after_field(after),
+            queue=queue,
+            deadline_s=deadline,
+            max_runtime_s=max_runtime,
+            team=team,
+        )
+        session = self._session
+        project = ComposeFiles.find(
+            list_texts(files), list_texts(profiles), list_texts(env_files), session.output.log
+        )
+        if project is None:
+            raise InvalidArgument(f"{Path.cwd()} has no compose file; pass the path of a file")
+        uploads = Uploads(site=session)
+        file, loaded = read_project_files(session, project, uploads)
+        if isinstance(loaded, bytes) and (profiles or env_files):
+            raise InvalidArgument(f"profiles and env_files are for compose files; {file} is an ensemble")
+        text, _ = finish_ensemble_text(session, file, loaded, uploads, strict=strict)
+        if has_schedule(text):
+            raise InvalidArgument(
+                f"{file} has a schedule, so it is not one job; deploy it with the command line"
+            )
+        submitter = Submitter(session, _refuse_price, price_accepted=accept_price)
+        submitter.check_price(text, own=own_machines, on=options.on)
+        uploads.upload(session)
+        return self._submit_job(submitter, options.build_request() | {"Ensemble": text})
+
+    def _submit_job(self, submitter: Submitter, request: Mapping[str, object]) -> Job:
+        accepted: answers.NewDeploymentResponse = submitter.call("/dms/node/deployment/new", request)
+        for warning in accepted.get("Warnings", ()):
+            if not warning["line"]:  # the others were reported with the file
+                self._session.output.log(f"warning: {warning['message']}")
+        return Job(self._session, accepted["EnsembleID"])
+
+    def get(self, name: str) -> Job:
+        """Return the job with this name, `owner/name`, id or beginning of an id."""
+        if not name.rpartition("/")[2].strip("."):
+            raise InvalidArgument(f"{name!r} is not the name or the id of a job")
+        document = self._session.deployment(name)
+        return Job(self._session, document["id"], document)
+
+    def get_array(self, name: str) -> JobArray:
+        """Return the array with this name or id."""
+        return JobArray(self._session, fetch_array_info(self._session, name, Limit=0)["Array"])
+
+    def list(self, *, include_ended: bool = False, search: str = "") -> builtins.list[Job]:
+        """Return the jobs that you may see, the newest first, without the tasks of arrays."""
+        filters: dict[str, Any] = {"search": search} if search else {}
+        if not include_ended:
+            filters["status__in"] = ",".join(sorted(UNFINISHED))
+        return [Job(self._session, row["id"], row) for row in self._session.pages("/deployments/", **filters)]
+
+    def machines(self) -> builtins.list[Machine]:
+        """Return your own machines and the lent ones. `on=` takes their names."""
+        return fetch_machines(self._session)
+
+    def sync_to_volume(
+        self,
+        folder: StrPath,
+        volume: str,
+        *,
+        delete: bool = False,
+        exclude: str | Iterable[str] = (),
+        checksum: bool = False,
+        dry_run: bool = False,
+        owner: tuple[int, int] | None = None,
+        on: str | None = None,
+    ) -> SyncResult:
+        """Copy what differs from a folder to the volume `NAME` or `NAME:/PATH`, which is created if it is missing.
+
+        `delete` also deletes the files that only the volume has. `owner` is the user id and the group id of the files.
+        """
+        result = sync_volume(
+            self._session,
+            _build_endpoints(arguments.require_folder(folder), volume, uploads=True),
+            delete=delete,
+            exclude=list_texts(exclude),
+            checksum=checksum,
+            dry_run=dry_run,
+            owner=owner,
+            node=arguments.parse_machine_name(on),
+        )
+        return result if dry_run else _require_complete_sync(result)
+
+    def sync_from_volume(
+        self,
+        volume: str,
+        folder: StrPath,
+        *,
+        delete: bool = False,
+        exclude: str | Iterable[str] = (),
+        checksum: bool = False,
+        dry_run: bool = False,
+        on: str | None = None,
+    ) -> SyncResult:
+        """Copy what differs from the volume `NAME` or `NAME:/PATH` to a folder, which is created if it is missing.
+
+        `delete` also deletes the files that only the folder has.
+        """
+        if not os.fspath(folder):
+            raise InvalidArgument("the folder's name is empty; '.' is the working directory")
+        result = sync_volume(
+            self._session,
+            _build_endpoints(Path(folder).expanduser(), volume, uploads=False),
+            delete=delete,
+            exclude=list_texts(exclude),
+            checksum=checksum,
+            dry_run=dry_run,
+            node=arguments.parse_machine_name(on),
+        )
+        return result if dry_run else _require_complete_sync(result)
+
+    def invoke(
+        self, behavior: str, request: Mapping[str, object] | None = None, *, timeout: float | None = None
+    ) -> dict[str, Any]:
+        """Invoke any behavior, such as `/dms/node/volume/list`, and return its response."""
+        if not behavior.startswith("/"):
+            raise InvalidArgument(
+                f"{behavior!r} is not the path of a behavior, such as '/dms/node/volume/list'"
+            )
+        response: dict[str, Any] = self._session.call(behavior, request, timeout_s=timeout)
+        return response
+
+
+def _refuse_price(reason: str) -> NoReturn:
+    raise Refusal(ABOVE_LIMIT, f"not deployed: {reason}", hint="accept_price=True deploys it all the same")
+
+
+def _build_endpoints(folder: Path, volume: str, *, uploads: bool) -> SyncEndpoints:
+    name, _, path = str(volume).partition(":")
+    if not name or name.startswith((".", "/")):
+        raise InvalidArgument(f"{volume!r} is not a volume: write NAME or NAME:/PATH")
+    return SyncEndpoints(folder.absolute(), str(folder), name, path or "/", uploads)
+
+
+def _require_complete_sync(result: SyncResult) -> SyncResult:
+    problems = [f"left out: {text}" for text in result.left_out]
+    if result.changed_while_read:
+        problems.append("some files changed while they were read; another sync brings them again")
+    if problems:
+        raise Refusal("sync_incomplete", "; ".join(problems), status=409)
+    return result

@@ -1,0 +1,180 @@
+"""`Job`: a deployment, as the Python API returns it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Literal, Self
+
+from capabilities.rules.refusal import Refusal
+from deployments.rules.outcomes import Outcome
+from deployments.rules.states import FAILED, TERMINAL
+from dmsweb.client import answers
+from dmsweb.client.errors import InvalidArgument, JobFailed, WaitTimeout
+from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client.instances import (
+    choose_instance,
+    fetch_instances,
+    format_deployment_state,
+    format_machine_name,
+)
+from dmsweb.client.logs import follow_log_lines, read_log_lines
+from dmsweb.client.session import SiteSession
+from dmsweb.client.waiting import wait_until_settled, watch_site
+
+
+class Job:
+    """A deployment on the site: one command, or the services of a file. It runs on when this program ends.
+
+    The properties show it as it was last read. `refresh`, `wait` and `stop` read it again.
+    """
+
+    def __init__(self, session: SiteSession, job_id: str, document: answers.Deployment | None = None) -> None:
+        self.id = job_id
+        self._session = session
+        self._document = document
+
+    def __repr__(self) -> str:
+        details = f" {self.name!r} {self.state}" if self._document else ""
+        return f"<Job {self.id[:8]}{details}>"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Job) and other.id == self.id
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    @property
+    def info(self) -> answers.Deployment:
+        """The deployment as the REST API has it."""
+        if self._document is None:
+            self._document = self._session.deployment(self.id)
+        return self._document
+
+    @property
+    def name(self) -> str:
+        """The name that lists show."""
+        return self.info["name"]
+
+    @property
+    def state(self) -> str:
+        """The word that the dashboard shows, such as Waiting, Running, Completed or Failed."""
+        return format_deployment_state(self.info)
+
+    @property
+    def reason(self) -> str:
+        """Why it waits or has failed."""
+        return self.info["reason"]
+
+    @property
+    def ended(self) -> bool:
+        """Whether it has completed, failed or been stopped."""
+        return self.info["status"] in TERMINAL
+
+    @property
+    def machines(self) -> list[str]:
+        """The names of the machines on which it is placed."""
+        return [format_machine_name(machine) for machine in self.info["machines"]]
+
+    def refresh(self) -> Self:
+        """Read the job again, and return it."""
+        self._document = self._session.deployment(self.id)
+        return self
+
+    def exit_code(self, service: str = "") -> int | None:
+        """Return the exit code of the command, or None if it has not run to an end."""
+        instance = choose_instance(fetch_instances(self._session, self.id), service)
+        return instance["exit_code"] if instance else None
+
+    def wait(self, timeout: float | None = None, *, check: bool = True) -> Self:
+        """Wait until the job has ended, or until its services are up, and return it.
+
+        Raises WaitTimeout after `timeout` seconds, and with `check` JobFailed if it has failed or was stopped. Neither
+        a timeout nor KeyboardInterrupt stops the job, and the site may restart meanwhile.
+        """
+        document = wait_until_settled(self._session, self.id, timeout)
+        self._document = document
+        if document.get("timed_out"):
+            raise WaitTimeout(self)
+        if not check:
+            return self
+        if failing := document.get("unwell"):
+            raise JobFailed(self, f"{', '.join(row['name'] for row in failing)} did not come up")
+        if document["status"] == FAILED:
+            raise JobFailed(self, self.reason)
+        if self.ended and document["outcome"] != Outcome.COMPLETED and not document.get("asleep_at"):
+            raise JobFailed(self, self.reason, stopped=True)
+        return self
+
+    def logs(
+        self,
+        service: str = "",
+        *,
+        follow: bool = False,
+        tail: int | None = None,
+        stream: Literal["both", "stdout", "stderr"] = "both",
+    ) -> Iterator[str]:
+        """Yield the lines of the log, without their line breaks. A job with several services needs `service`.
+
+        With `follow`, wait for the start and yield new lines until the end, also across a restart of the site.
+        """
+        query: dict[str, object] = {"stream": stream}
+        if tail is not None:
+            query["tail"] = tail
+        read = follow_log_lines if follow else read_log_lines
+        return read(self._session, self.id, service, query)
+
+    def download(self, *paths: str, into: str | os.PathLike[str] = ".", service: str = "") -> list[Path]:
+        """Copy results of the ended job into the folder `into`, and return where they are.
+
+        `paths` are written as in `results`; the default is all of them. Files of the same names are replaced. If some
+        are missing, the rest is copied before Refusal is raised.
+        """
+        instance = choose_instance(fetch_instances(self._session, self.id), service)
+        if not (instance and instance["ended_at"]) and not self.refresh().ended:
+            raise Refusal("allocation_not_ended", f"{self.name} has not ended; call wait() first", status=409)
+        if instance is None:
+            raise Refusal("no_results", f"{self.name} has never run", status=409)
+        folder = Path(into).expanduser().resolve()
+        mappings = [ResultMapping.for_folder(path, folder) for path in self._choose_results(instance, paths)]
+        downloader = ResultsDownloader(self._session, mappings)
+        if not downloader.download(self.id, instance["id"], only_requested=bool(paths)):
+            raise Refusal("results_incomplete", "; ".join(dict.fromkeys(downloader.problems)), status=409)
+        return [mapping.here for mapping in mappings]
+
+    def _choose_results(self, instance: answers.Allocation, paths: tuple[str, ...]) -> list[str]:
+        specs = self._session.deployment(self.id)["ensemble"]["V1"]["allocations"]
+        spec = specs.get(instance["name"]) or specs[instance["copy_of"]]
+        declared: list[str] = spec.get("results") or []
+        if not declared:
+            raise Refusal("no_results", f"{self.name} was submitted without `results`", status=409)
+        for path in paths:
+            if not path.startswith("/") and path.rstrip("/") not in declared:
+                raise InvalidArgument(
+                    f"{path!r} is not among the results ({', '.join(declared)}); into= names the folder on this machine"
+                )
+        return list(paths) or declared
+
+    def stop(self, *, wait: bool = True, timeout: float | None = None) -> Self:
+        """Stop the job unless it has ended, and return it. Its log and its results stay."""
+        try:
+            response = self._session.call("/dms/node/deployment/shutdown", {"ID": self.id})
+        except Refusal as refusal:
+            if refusal.code != "deployment_not_running":
+                raise
+        else:
+            for machine in response.get("Offline") or ():
+                self._session.output.log(f"warning: {machine} is offline; the work may still run there")
+        for _ in watch_site(self._session, self.refresh, timeout):
+            if self.ended or not wait:
+                return self
+        raise WaitTimeout(self)
+
+    def delete(self, *, stop: bool = False) -> None:
+        """Delete the ended job with its log and its results; with `stop`, stop it first. Named volumes stay."""
+        if stop:
+            # Nothing is stopped for somebody who may not delete it.
+            self._session.call("/dms/node/deployment/delete", {"ID": self.id, "DryRun": True})
+            self.stop()
+        self._session.call("/dms/node/deployment/delete", {"ID": self.id})

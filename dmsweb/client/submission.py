@@ -1,0 +1,101 @@
+"""Submits work to a site: the options of a request, and the question about its price."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.client import answers
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.session import SiteSession
+from node.capability.rules.money import ABOVE_LIMIT
+
+PRICE: Final = "/dms/node/deployment/price"
+
+
+def build_machines_field(*, own: bool) -> dict[str, str]:
+    """Return the member of a request for `--own-machines`. Sites of earlier releases refuse it, and so run nothing."""
+    return {"Machines": "own"} if own else {}
+
+
+def build_on_field(on: str) -> dict[str, str]:
+    """Return the field of a request for `--on`. Sites before release 0.5 refuse it, and so run nothing."""
+    return {"On": on} if on else {}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeploymentOptions:
+    """Where, when and for how long an ensemble may run. `after` is the request's field for the dependencies."""
+
+    name: str = ""
+    on: str = ""
+    own_machines: bool = False
+    after: Mapping[str, object] = field(default_factory=dict)
+    queue: bool = False
+    queue_s: float | None = None
+    deadline_s: float | None = None
+    max_runtime_s: float | None = None
+    team: str | None = None
+    replace: bool = False
+
+    def build_request(self) -> dict[str, object]:
+        """Return the fields that are set. A site of an earlier release may not know the others."""
+        fields = {
+            "Name": self.name or None,
+            "DeadlineSeconds": self.deadline_s,
+            "MaxRuntimeSeconds": self.max_runtime_s,
+            "Team": self.team,
+            "Queue": self.queue or self.queue_s is not None or None,
+            "QueueSeconds": self.queue_s,
+            "Replace": self.replace or None,
+        }
+        return {
+            **{name: value for name, value in fields.items() if value is not None},
+            **build_machines_field(own=self.own_machines),
+            **build_on_field(self.on),
+            **self.after,
+        }
+
+
+@dataclass(slots=True)
+class Submitter:
+    """Submits one piece of work. Above the person's price limit it calls `confirm_price`, which raises to decline."""
+
+    session: SiteSession
+    confirm_price: Callable[[str], None]
+    price_accepted: bool = False
+
+    def check_price(self, ensemble: str | dict[str, Any], *, own: bool = False, on: str = "") -> None:
+        """Ask about the price before files are uploaded."""
+        if self.price_accepted:
+            return
+        request = {"Ensemble": ensemble, **build_machines_field(own=own), **build_on_field(on)}
+        reason = None
+        # Sites of earlier releases do not know the question, and some tokens may only deploy.
+        with suppress_missing_or_forbidden():
+            reason = self.session.call(PRICE, request).get("Ask")
+        if reason:
+            self.confirm_price(reason)
+            self.price_accepted = True
+
+    def call(self, path: str, request: Mapping[str, object]) -> Any:
+        """Invoke a behavior that deploys something. If the site refuses the price, ask and invoke it again."""
+        try:
+            return self.session.call(path, request)
+        except Refusal as refusal:
+            if refusal.code != ABOVE_LIMIT:
+                raise
+            if not self.price_accepted:
+                self.confirm_price(refusal.detail)
+        # Only sites that refuse so know this field.
+        return self.session.call(path, {**request, "Agreed": True})
+
+    def submit_array(
+        self, request: Mapping[str, object], array_fields: Mapping[str, object]
+    ) -> answers.ArrayView:
+        """Submit the request for one deployment as an array, and return that. Its tasks always use the queue."""
+        request = {**{name: value for name, value in request.items() if name != "Queue"}, **array_fields}
+        response: answers.ArrayResponse = self.call("/dms/node/deployment/array/new", request)
+        return response["Array"]

@@ -1,0 +1,217 @@
+"""The Python API, against a real site."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from dmsweb.client import (
+    Client,
+    Dependency,
+    InvalidArgument,
+    JobFailed,
+    Progress,
+    Refusal,
+    RunOptions,
+    WaitTimeout,
+)
+from tests.support.require import ROOT
+from tests.support.site import Site
+
+IMAGE = "dms.local/base:1"
+SMALL = RunOptions(cpu=0.1, ram="32MiB", disk="16MiB", stop_timeout=0, queue=True)
+TIMEOUT_S = 180
+
+
+@pytest.fixture
+def client(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    monkeypatch.chdir(tmp_path)
+    with Client(site.url, site.token, home=tmp_path / "laptop") as connected:
+        yield connected
+
+
+PROGRAM = f"""
+import json, pathlib, signal, sys, threading
+handlers = [signal.getsignal(number) for number in signal.Signals]
+from dmsweb.client import Client
+
+job = Client().run({IMAGE!r}, ["sh", "train.sh"], upload=".", results="out", **{SMALL!r})
+lines = []
+for line in job.logs(follow=True):
+    lines.append(line)
+    assert handlers == [signal.getsignal(number) for number in signal.Signals]
+job.wait().download("out")
+assert threading.active_count() == 1
+assert not {{"click", "django", "dmsweb.cli"}} & set(sys.modules)
+pathlib.Path("lines.json").write_text(json.dumps(lines))
+"""
+
+
+def test_program_trains_in_its_folder_without_output_or_signal_handlers(site: Site, tmp_path: Path) -> None:
+    (tmp_path / "train.sh").write_text("mkdir out; echo 42 > out/model; echo é; echo; echo é; printf end")
+    (tmp_path / ".env").write_text("WARNED_ABOUT=1")
+    environment = {**os.environ, "PYTHONPATH": str(ROOT), "DMS_URL": site.url, "DMS_TOKEN": site.token}
+    process = subprocess.run(
+        [sys.executable, "-c", PROGRAM],
+        cwd=tmp_path,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+    )
+    assert (process.stderr, process.stdout, process.returncode) == ("", "", 0)
+    assert json.loads((tmp_path / "lines.json").read_text()) == ["é", "", "é", "end"]
+    assert (tmp_path / "out/model").read_text() == "42\n"
+
+
+def test_threads_share_a_client(client: Client) -> None:
+    def run_job(number: int) -> list[str]:
+        job = client.run(IMAGE, "sh -c 'echo ${NUMBER}'", env={"NUMBER": number}, **SMALL)
+        return list(job.wait(TIMEOUT_S).logs())
+
+    with ThreadPoolExecutor(3) as threads:
+        assert list(threads.map(run_job, range(3))) == [["0"], ["1"], ["2"]]
+
+
+def test_volume_syncs_both_ways_inside_a_running_event_loop(site: Site, tmp_path: Path) -> None:
+    source, back = tmp_path / "source", tmp_path / "back"
+    source.mkdir()
+    for name in ("data", "skipped.pyc"):
+        (source / name).write_text("rows")
+    messages: list[str] = []
+    progress: list[Progress] = []
+
+    async def run_cell() -> None:
+        with Client(home=site.home, on_message=messages.append, on_progress=progress.append) as client:
+            assert client.sync_to_volume(source, "api-data", exclude="*.pyc").total_bytes == 4
+            client.run(IMAGE, "cp /v/data /v/copy", volumes="api-data:/v", **SMALL).wait(TIMEOUT_S)
+            assert "copy" in [
+                path for _, path in client.sync_from_volume("api-data", back, dry_run=True).changes
+            ]
+            assert not back.exists()
+            client.sync_from_volume("api-data", back)
+            assert client.invoke("/dms/node/volume/info", {"Name": "api-data"})["Name"] == "api-data"
+
+    with ThreadPoolExecutor(1) as thread:  # a browser test may have left a loop in the main thread
+        thread.submit(asyncio.run, run_cell()).result()
+    assert {path.name: path.read_text() for path in back.iterdir()} == {"data": "rows", "copy": "rows"}
+    assert messages[0].startswith("created the volume api-data")
+    assert progress[-1] == Progress("syncing", 8, 8)
+
+
+def test_grid_passes_values_unchanged_and_a_dependent_job_gets_its_results(client: Client) -> None:
+    values = ["0.1", ' a,"b" ${c}']
+    command = ["sh", "-c", 'echo "$RATE" | tee /tmp/score']
+    sweep = client.run(IMAGE, command, grid={"RATE": values}, max_parallel=2, results="/tmp/score", **SMALL)
+    summary = client.run(
+        IMAGE, "find /in -name score -exec cat {} +", after=Dependency(sweep, mount="/in"), **SMALL
+    )
+    assert sorted(summary.logs(follow=True)) == sorted(values)
+    folders = sweep.wait(TIMEOUT_S).download(into="sweep")
+    for task, value in zip(client.get_array(sweep.id).tasks(), values, strict=True):
+        assert (task.values, task.state, task.exit_code) == ({"RATE": value}, "Done", 0)
+        assert task.job and list(task.job.logs()) == [value]
+        assert (folders[task.index] / "results/tmp/score").read_text() == f"{value}\n"
+    sweep.delete(stop=True)
+    with pytest.raises(Refusal, match="not found"):
+        sweep.refresh()
+
+
+def test_failed_job_raises_and_keeps_its_log_and_results(client: Client, tmp_path: Path) -> None:
+    script = "echo saved > /tmp/checkpoint; seq 5; echo broken >&2; exit 3"
+    job = client.run(IMAGE, ["sh", "-c", script], results=["/tmp/checkpoint", "/tmp/model"], **SMALL)
+    with pytest.raises(JobFailed) as failure:
+        job.wait(TIMEOUT_S)
+    assert (failure.value.code, failure.value.job, job.exit_code()) == ("job_failed", job, 3)
+    assert job.wait(check=False).state == "Failed"
+    assert list(job.logs(stream="stderr")) == ["broken"]
+    assert list(job.logs(stream="stdout", tail=2, follow=True)) == ["4", "5"]
+    assert job.download("/tmp/checkpoint", into="first") == [tmp_path / "first/checkpoint"]
+    with pytest.raises(Refusal, match="/tmp/model") as refusal:
+        job.download()
+    assert refusal.value.code == "results_incomplete"
+    assert Path("checkpoint").read_text() == Path("first/checkpoint").read_text() == "saved\n"
+    with pytest.raises(InvalidArgument, match="into="):
+        job.download("my-folder")
+
+
+def test_job_on_a_named_machine_outlasts_a_timeout_and_is_stopped_and_deleted(client: Client) -> None:
+    (machine,) = client.machines()
+    job = client.run(IMAGE, "sh -c 'echo up; sleep 600'", name="api-long", on=machine.name, **SMALL)
+    assert next(job.logs(follow=True)) == "up"
+    with pytest.raises(WaitTimeout):
+        job.wait(0)
+    with pytest.raises(Refusal, match="has not ended"):
+        job.download()
+    assert job.machines == [machine.name]
+    assert client.list(search="api-long") == [client.get("api-long")] == [job]
+    assert job.stop().stop().ended
+    with pytest.raises(JobFailed) as failure:
+        job.wait()
+    assert failure.value.code == "job_stopped"
+    assert job not in client.list() and job in client.list(include_ended=True)
+    job.delete()
+    with pytest.raises(Refusal) as refusal:
+        client.get("api-long")
+    assert (refusal.value.code, refusal.value.status) == ("not_found", 404)
+
+
+def test_unknown_machine_and_wrong_token_are_refused(client: Client, site: Site) -> None:
+    with pytest.raises(Refusal, match="nowhere") as refusal:
+        client.run(IMAGE, "true", on="nowhere", **SMALL)
+    problem = json.loads(
+        site.cli("--json", "run", "--on", "nowhere", "-d", IMAGE, "true", check=False).stdout
+    )
+    assert problem["type"] == f"urn:dms:problem:{refusal.value.code}"
+    with Client(site.url, "wrong") as stranger, pytest.raises(Refusal) as refusal:
+        stranger.list()
+    assert refusal.value.status == 401
+
+
+def test_compose_project_is_deployed_with_its_files(client: Client) -> None:
+    service = {
+        "image": IMAGE,
+        "init": True,
+        "cpus": 0.05,
+        "mem_limit": "32m",
+        "command": ["sh", "-c", "cat /greeting; exec sleep 600"],
+        "volumes": ["./greeting:/greeting:ro"],
+    }
+    Path("greeting").write_text("hello\n")
+    Path("compose.yaml").write_text(json.dumps({"services": {"web": service, "db": service}}))
+    job = client.deploy(name="api-shop").wait(TIMEOUT_S)
+    assert (job.name, job.state) == ("api-shop", "Running")
+    assert next(job.logs("web", follow=True)) == "hello"
+    with pytest.raises(InvalidArgument, match="db, web"):
+        list(job.logs())
+    job.delete(stop=True)
+    assert job not in client.list(include_ended=True)
+
+
+def test_wait_and_logs_outlast_a_restart_of_the_site(client: Client, site: Site) -> None:
+    script = "seq 3; until [ -e /tmp/go ]; do sleep 0.2; done; seq 4 6"
+    job = client.run(IMAGE, ["sh", "-c", script], **SMALL)
+    lines = job.logs(follow=True)
+    assert next(lines) == "1"
+    port = str(urlsplit(site.url).port)
+    with Client(home=site.home) as local, ThreadPoolExecutor(3) as threads:
+        waits = [threads.submit(handle.wait, 2 * TIMEOUT_S) for handle in (job, local.get(job.id))]
+        rest = threads.submit(list, lines)
+        try:
+            site.cli("down")
+        finally:
+            site.up("--port", port)
+        assert not any(future.done() for future in (*waits, rest))
+        # The container may end before `exec` has its exit code.
+        site.cli("exec", job.id, "--", "touch", "/tmp/go", check=False)
+        assert [wait.result().state for wait in waits] == ["Completed"] * 2
+        assert rest.result() == ["2", "3", "4", "5", "6"]
