@@ -33,7 +33,7 @@ Awaited = Job | JobArray | Dependency | str
 
 def build_after_field(after: Awaited | Iterable[Awaited]) -> dict[str, object]:
     """Return the field of a request for the dependencies."""
-    entries = []
+    entries: list[dict[str, object]] = []
     for awaited in [after] if isinstance(after, Job | JobArray | Dependency | str) else after:
         dependency = awaited if isinstance(awaited, Dependency) else Dependency(awaited)
         text = dependency.job if isinstance(dependency.job, str) else dependency.job.id

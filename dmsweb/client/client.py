@@ -17,7 +17,7 @@ from dmsweb.client.api_session import ApiSession
 from dmsweb.client.arguments import Awaited, Grid, StrPath, list_texts
 from dmsweb.client.arrays import build_array_fields, fetch_array_info
 from dmsweb.client.callbacks import CallbackReporter, Progress
-from dmsweb.client.errors import InvalidArgument
+from dmsweb.client.errors import InvalidArgument, add_hints_to_refusals
 from dmsweb.client.files.compose import ComposeFiles
 from dmsweb.client.files.source import finish_ensemble_text, read_project_files
 from dmsweb.client.files.uploads import Uploads
@@ -70,6 +70,7 @@ class Client:
     away for `outage_timeout` seconds.
     """
 
+    @add_hints_to_refusals()
     def __init__(
         self,
         url: str | None = None,
@@ -136,6 +137,7 @@ class Client:
         **options: Unpack[RunOptions],
     ) -> JobArray: ...
 
+    @add_hints_to_refusals()
     def run(
         self,
         image: str | None,
@@ -234,6 +236,7 @@ class Client:
             return JobArray(self._session, submitter.submit_array(request, array_fields))
         return self._submit_job(submitter, request)
 
+    @add_hints_to_refusals()
     def deploy(
         self,
         files: StrPath | Iterable[StrPath] = (),
@@ -295,6 +298,7 @@ class Client:
                 self._session.output.log(f"warning: {warning['message']}")
         return Job(self._session, accepted["EnsembleID"])
 
+    @add_hints_to_refusals()
     def get(self, name: str) -> Job:
         """Return the job with this name, `owner/name`, id or beginning of an id."""
         if not name.rpartition("/")[2].strip("."):
@@ -302,10 +306,12 @@ class Client:
         document = self._session.deployment(name)
         return Job(self._session, document["id"], document)
 
+    @add_hints_to_refusals()
     def get_array(self, name: str) -> JobArray:
         """Return the array with this name or id."""
         return JobArray(self._session, fetch_array_info(self._session, name, Limit=0)["Array"])
 
+    @add_hints_to_refusals()
     def list(self, *, include_ended: bool = False, search: str = "") -> builtins.list[Job]:
         """Return the jobs that you may see, the newest first, without the tasks of arrays."""
         filters: dict[str, Any] = {"search": search} if search else {}
@@ -313,10 +319,12 @@ class Client:
             filters["status__in"] = ",".join(sorted(UNFINISHED))
         return [Job(self._session, row["id"], row) for row in self._session.pages("/deployments/", **filters)]
 
+    @add_hints_to_refusals()
     def machines(self) -> builtins.list[Machine]:
         """Return your own machines and the lent ones. `on=` takes their names."""
         return fetch_machines(self._session)
 
+    @add_hints_to_refusals()
     def sync_to_volume(
         self,
         folder: StrPath,
@@ -345,6 +353,7 @@ class Client:
         )
         return result if dry_run else _require_complete_sync(result)
 
+    @add_hints_to_refusals()
     def sync_from_volume(
         self,
         volume: str,
@@ -373,6 +382,7 @@ class Client:
         )
         return result if dry_run else _require_complete_sync(result)
 
+    @add_hints_to_refusals()
     def invoke(
         self, behavior: str, request: Mapping[str, object] | None = None, *, timeout: float | None = None
     ) -> dict[str, Any]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from capabilities.rules.refusal import Refusal
@@ -36,3 +38,19 @@ class WaitTimeout(Refusal):
             "wait_timeout", f"{job.name} ({job.id[:8]}) is still {job.state.lower()}", status=408
         )
         self.job = job
+
+
+@contextmanager
+def add_hints_to_refusals() -> Iterator[None]:
+    """Let a traceback show the failed checks and the hint of a refusal, which its text lacks."""
+    try:
+        yield
+    except Refusal as refusal:
+        for reason in refusal.to_problem().get("errors", ()):
+            message = reason.get("message", "")
+            if message not in refusal.detail or reason.get("hint"):
+                where = reason.get("subject") or reason.get("path")
+                refusal.add_note("- " + ": ".join(filter(None, (where, message, reason.get("hint")))))
+        if refusal.hint:
+            refusal.add_note(f"hint: {refusal.hint}")
+        raise

@@ -50,15 +50,13 @@ class ResultMapping:
         """Read PATH[:HERE]. Without HERE, a relative path is the same on both sides; of others the last name counts."""
         path, _, here = text.partition(":")
         path = path.rstrip("/") or path
-        same = path.rpartition("/")[2] if path.startswith("/") else path
-        return cls(path, Path(here or same).expanduser(), bool(here))
+        return cls(path, Path(here or _derive_local_path(path)).expanduser(), bool(here))
 
     @classmethod
     def for_folder(cls, path: str, folder: Path) -> Self:
         """Return the place that `parse` gives a path without HERE, but below `folder`."""
         path = path.rstrip("/") or path
-        same = path.rpartition("/")[2] if path.startswith("/") else path
-        return cls(path, folder / make_safe_relative_path(same), chosen=False)
+        return cls(path, folder / make_safe_relative_path(_derive_local_path(path)), chosen=False)
 
     def resolve_destination(self) -> Path:
         """Return the place without links. Raise Refusal if one leads away from the caller's folder unasked."""
@@ -71,6 +69,10 @@ class ResultMapping:
                 hint=f"remove the link, or name the place: --results {self.path}:PLACE",
             )
         return real_path
+
+
+def _derive_local_path(path: str) -> str:
+    return path.rpartition("/")[2] if path.startswith("/") else path
 
 
 class ResultsDownloader:
@@ -123,7 +125,7 @@ class ResultsDownloader:
         return not self.problems
 
     def _list_requested_losses(self, left: AttemptResults) -> list[str]:
-        paths = []
+        paths: list[str] = []
         for mapping in self._mappings:
             # Only the node knew where a relative path begins. If no place ends in it, every loss counts.
             matching = [place for place in left.places if place.endswith(f"/{mapping.path}")]
