@@ -179,6 +179,11 @@ class DeploymentPage:
         return list_placement_warnings(self.deployment)
 
     @cached_property
+    def has_failures(self) -> bool:
+        """Whether an allocation has failed, or keeps ending before it is up."""
+        return self.deployment.allocations.filter(Q(status="failed") | Q(early_ends__gt=0)).exists()
+
+    @cached_property
     def bids(self) -> BidRoundPage:
         """The bids that were asked for."""
         return load_bid_round_page(self.deployment, self._names, self._query)

@@ -33,6 +33,7 @@ from node.models import Invitation
 from node.pages.panel import is_admin_request
 from node.pages.requests import flash_success, invoke_as_user
 from node.pages.storage_lists import SEARCH_MAX
+from node.peers.selectors.dids import resolve_did
 
 ROWS = 25
 PEOPLE_SHOWN = 200
@@ -192,9 +193,20 @@ def _resolve_did(text: str) -> str:
     return dids[0] if len(dids) == 1 else text
 
 
+def _resolve_subject(text: str) -> str:
+    """Return the DID that gets a token. The behavior says what is wrong with a text that names nobody."""
+    try:
+        return resolve_did(text, grants=True)
+    except Refusal as refusal:
+        if refusal.code == "not_found":
+            return text
+        refusal.reasons = (Reason(refusal.code, refusal.detail, "Subject", hint=refusal.hint),)
+        raise
+
+
 def _build_grant_request(form: QueryDict) -> dict[str, Any]:
     return {
-        "Subject": _resolve_did(form.get("subject", "").strip()),
+        "Subject": _resolve_subject(form.get("subject", "").strip()),
         "Capabilities": form.get("capabilities", "").split(),
         "Topics": form.get("topics", "").split(),
         "Depth": _parse_number(form, "depth", 0),

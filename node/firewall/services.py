@@ -17,7 +17,8 @@ from node.firewall.rules.policy import DEFAULT_REACH, GUESTS, OPENINGS_MAX, OWN
 from node.firewall.rules.standing import FirewallStatus, State
 from node.machine.services.hardware import record_node_event
 from node.machine.signals import capacity_freed
-from node.models import FirewallRule, Node, Peer
+from node.models import FirewallRule, Node
+from node.peers.selectors.machines import find_site
 from node.peers.selectors.names import disambiguate_site_name, get_site_name
 from node.wake import enqueue_on_commit, format_node_queue
 
@@ -129,11 +130,13 @@ def _resolve_subject(node: Node, whom: str) -> str:
     """Return the subject that a text names. The rule of a site that is no longer known can still be removed."""
     if whom in DEFAULT_REACH or FirewallRule.objects.filter(node=node, whom=whom).exists():
         return whom
-    peers = list(Peer.objects.filter(**{"did" if whom.startswith("did:") else "name": whom})[:2])
-    if whom and len(peers) == 1:
-        return peers[0].did
-    message = "several known sites are called" if whom and peers else "no known site is called"
-    raise _build_rule_refusal("For", f"{message} {whom!r}", SUBJECTS)
+    try:
+        site = find_site(whom)
+    except Refusal as ambiguity:
+        raise _build_rule_refusal("For", ambiguity.detail, ambiguity.hint) from None
+    if site is None:
+        raise _build_rule_refusal("For", f"no known site is called {whom!r}", SUBJECTS)
+    return site.did
 
 
 def _normalize_openings(texts: Sequence[str], field: str) -> list[str]:

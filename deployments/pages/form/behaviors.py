@@ -8,6 +8,7 @@ from pydantic import Field
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
+from deployments.messages import ON_HELP
 from deployments.pages.form.draft import (
     DeploymentDraft,
     find_form_draft,
@@ -15,13 +16,17 @@ from deployments.pages.form.draft import (
     find_site_template,
     load_site_templates,
 )
+from deployments.pages.form.rules import get_first_field_name
 from deployments.selectors import visible_to
+from deployments.spec.formats.entries import is_digest
 from deployments.spec.template.catalogue import TemplateCard
 from deployments.spec.template.folder import fetch_template_folder
 from deployments.spec.template.library import list_template_cards, search_template_cards
-from deployments.spec.template.rules import Kind, Template, summarize_template_names
+from deployments.spec.template.rules import FOLDER, Kind, Template, summarize_template_names
+from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.peers.selectors.machines import MachineNames, is_peer_id
 
 
 class FieldView(Message):
@@ -79,6 +84,13 @@ class FillRequest(Message):
     sleep_after: str = Field(
         "", alias="SleepAfter", max_length=20, description="A time such as 30m, or never."
     )
+    on: str = Field("", alias="On", max_length=200, description=ON_HELP)
+    folder: str = Field(
+        "",
+        alias="Folder",
+        max_length=200,
+        description="The digest of an upload, in a copy of which it works.",
+    )
 
 
 class FillResponse(Message):
@@ -122,17 +134,37 @@ def template_fill(call: Call, request: FillRequest) -> FillResponse:
             f"it has {', '.join(template.defaults)}",
         )
         raise Refusal("invalid_value", text, status=422, hint=hint)
-    draft = DeploymentDraft(call.invoker, template, template.defaults | request.values)
+    values = request.values | _build_folder_value(template, request.folder)
+    machine_field = get_first_field_name(template, Kind.NODE)
+    on = request.on or values.get(machine_field, "").strip()
+    if on and machine_field:
+        # One machine goes into the template's own field, where a later update finds it again.
+        peer_ids = (on,) if is_peer_id(on) else MachineNames().require_place(on).peer_ids
+        values[machine_field], on = (peer_ids[0], "") if len(peer_ids) == 1 else ("", on)
+    draft = DeploymentDraft(call.invoker, template, template.defaults | values)
     if request.update:
-        draft = _load_deployed_draft(draft).with_field_values(request.values)
-    typed = draft.typed.union(request.values)
+        draft = _load_deployed_draft(draft).with_field_values(values)
+    typed = draft.typed.union(values)
     draft = replace(draft, sleep_after=request.sleep_after or draft.sleep_after, typed=typed)
     return FillResponse(
-        ensemble=draft.ensemble(),
+        ensemble=parse_submitted_file(draft.ensemble(), on=on).text if on else draft.ensemble(),
         addresses=list(draft.filled.urls),
         allowances=list(draft.filled.allowances),
         differences=list(draft.filled.differences),
     )
+
+
+def _build_folder_value(template: Template, digest: str) -> dict[str, str]:
+    if not digest:
+        return {}
+    if not is_digest(digest):
+        raise Refusal(
+            "invalid_value", "Folder: this is no digest", status=422, hint="upload the folder first"
+        )
+    if template.head or "execution:" not in map(str.strip, template.text.splitlines()):
+        hint = f"deploy it, and bring the files into one of its volumes: {DMS} volume sync FOLDER VOLUME"
+        raise Refusal("invalid_value", f"{template.name} has no place for a folder", status=422, hint=hint)
+    return {FOLDER: digest}
 
 
 def _load_deployed_draft(draft: DeploymentDraft) -> DeploymentDraft:

@@ -14,16 +14,15 @@ from deployments.selectors import build_queued_filter
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.timeline import record_timeline_event
 from node.models import Peer
-from node.peers.selectors.names import SiteNames
+from node.peers.selectors.machines import find_site
 from node.wake import enqueue_on_commit
 
 
 def set_site_acceptance(person: Identity, key: str, *, accepted: bool) -> None:
     """Let a person's work run on the site with this name or DID, or take that back."""
     candidates = list(Peer.objects.values_list("did", flat=True)) if accepted else list_accepted_sites(person)
-    names = SiteNames()
-    did = next((candidate for candidate in candidates if key in (candidate, names.name(candidate))), None)
-    if did is None:
+    did = site.did if (site := find_site(key)) else key  # an accepted site may be forgotten by now
+    if did not in candidates:
         text = f"this site knows no site {key!r}" if accepted else f"{person} has not accepted a site {key!r}"
         raise Refusal("not_found", text, status=404, hint="give the name that a plan shows, or the DID")
     with transaction.atomic():

@@ -41,6 +41,7 @@ from deployments.storage.volume.tickets import issue_volume_files_ticket
 from node.actors.registry import Call, behavior
 from node.machine.rules.instances import to_public_allocation_id
 from node.models import Node, Volume
+from node.peers.selectors.machines import MachineNames
 from node.peers.services.remote_nodes import resolve_any_site_node
 from node.selectors import find_node, node_named
 
@@ -180,6 +181,8 @@ def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
 def _resolve_node(text: str) -> Node:
     """Return the node with this name or id, which may be one of another site."""
     node = find_node(Node.known.all(), text)
+    if node is None and (place := MachineNames().find_place(text)):
+        node = Node.known.filter(peer_id=place.id).first()
     return node if node and node.site else node_named(text)
 
 

@@ -61,7 +61,7 @@ def score(session: Session) -> None:
 
 @cli_command(
     "connect",
-    help="Connect to a site by its https:// address, multiaddr, DID or peer id, and remember it.",
+    help="Connect to a site by its https:// address, multiaddr, name, DID or peer id, and remember it.",
     group=peers,
 )
 @click.argument("address")
@@ -102,7 +102,7 @@ def _print_ping_result(out: Output, response: answers.PingResponse) -> None:
 
 
 @cli_command("block", help="Refuse a site's messages, and send it none.", group=peers)
-@click.argument("did")
+@click.argument("did", metavar="SITE")
 @click.option("--reason", default="", help="Shown to the site when its messages are refused.")
 @call_and_print("/dms/node/peers/block", DID="did", Reason="reason")
 def block(out: Output, answer: answers.BlockResponse) -> None:
@@ -110,7 +110,7 @@ def block(out: Output, answer: answers.BlockResponse) -> None:
 
 
 @cli_command("unblock", help="Unblock a site; it gets its earlier rights back.", group=peers)
-@click.argument("did")
+@click.argument("did", metavar="SITE")
 @call_and_print("/dms/node/peers/unblock", DID="did")
 def unblock(answer: answers.BlockResponse) -> str:
     return f"unblocked {answer['DID']}"
@@ -151,7 +151,7 @@ def discard(number: int) -> str:
 @cli_command(
     "end", help="End the agreement with a site. It stays out until it is invited again.", group=peers
 )
-@click.argument("did")
+@click.argument("did", metavar="SITE")
 @call_and_print("/dms/node/peers/end", DID="did")
 def end(out: Output, answer: answers.PeerEndResponse) -> None:
     out.print_line(f"ended the agreement with {answer['DID']}; {answer['Revoked']} token(s) revoked")

@@ -43,7 +43,9 @@ def _filter_options(command: Any) -> Any:
         click.option(
             "--path", default="", metavar="PATH", help="Only this behavior and everything below it."
         ),
-        click.option("--who", default="", metavar="DID", help="Only entries of this DID."),
+        click.option(
+            "--who", default="", metavar="NAME|DID", help="Only entries of this account, machine or site."
+        ),
     ):
         command = option(command)
     return command
@@ -63,7 +65,9 @@ def listing(session: Session, limit: int, wide: bool, **filters: Any) -> None:
     """Read the log from the site's database. This verb needs no running site."""
     set_up_account_services(session)
     from capabilities.audit.selectors import iter_audit_entries
+    from node.peers.selectors.dids import resolve_did
 
+    filters["who"] = resolve_did(filters["who"], grants=False)
     items = list(iter_audit_entries(**filters, newest_first=True, limit=limit))
 
     def render(out: Output) -> None:
@@ -99,7 +103,9 @@ def export(session: Session, **filters: Any) -> None:
     """Print each entry as soon as it is read, because the log may be larger than the memory."""
     set_up_account_services(session)
     from capabilities.audit.selectors import iter_audit_entries
+    from node.peers.selectors.dids import resolve_did
 
+    filters["who"] = resolve_did(filters["who"], grants=False)
     for item in iter_audit_entries(**filters):
         click.echo(json.dumps(item, sort_keys=True))
 

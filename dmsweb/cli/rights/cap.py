@@ -48,7 +48,7 @@ def anchor_options(action: str) -> Callable[[Callable[..., Any]], Callable[..., 
         for kind in reversed(KINDS):
             name = "DID" if kind == "root" else "TOKENS"
             what = (
-                "a root: a DID that is trusted without limits"
+                "a root: a DID, an account or a site that is trusted without limits"
                 if kind == "root"
                 else f"{kind} tokens (JSON, a file, or -)"
             )
@@ -66,17 +66,18 @@ def require_one_anchor_option(options: dict[str, str | None]) -> tuple[str, str]
     return selected[0]
 
 
-def resolve_subject_did(session: Session, subject: str) -> str:
-    """Return the DID of `subject`: a DID, the name of an account, or a key on the wallet. Raises Refusal."""
-    services = set_up_account_services(session)
+def resolve_subject_did(session: Session, subject: str, *, grants: bool) -> str:
+    """Return the DID of `subject`: a DID, an account, a machine, a site, or a key on the wallet. Raises Refusal."""
+    set_up_account_services(session)
     from capabilities.anchor.contexts import resolve_wallet_did
     from capabilities.key.rules.did import InvalidDidError, decode_did_key
+    from node.peers.selectors.dids import resolve_did
 
     # An account may be called `ledger`, but no account's name contains a colon.
     if subject.startswith("ledger:"):
         return resolve_wallet_did(subject)
-    if not subject.startswith("did:"):
-        return str(services.get_user_by_name(subject).identity.did)
+    if subject and not subject.startswith("did:"):
+        return resolve_did(subject, grants=grants)
     try:
         decode_did_key(subject)
     except InvalidDidError as error:
@@ -209,7 +210,7 @@ def anchor(session: Session, context: str, **options: str | None) -> None:
     set_up_account_services(session)
     from capabilities.anchor.contexts import add_anchors
 
-    entries = _parse_anchors(kind, value)
+    entries = _parse_anchors(kind, value, grants=True)
     change_confirmed(session, "/dms/cap/anchor", lambda: add_anchors(context, **entries))
     record_cli_audit(f"/dms/cap/{kind}/anchor", {"Context": context, "Keys": _list_anchor_keys(entries)})
     document = {"context": context, "anchored": sum(map(len, entries.values()))}
@@ -227,7 +228,9 @@ def remove(session: Session, context: str, **options: str | None) -> None:
 
     is_by_key = kind in ("require", "provide") and is_token_key(value)
     entries: dict[str, Any] = (
-        {kind: (load_anchor_token(context, kind, value),)} if is_by_key else _parse_anchors(kind, value)
+        {kind: (load_anchor_token(context, kind, value),)}
+        if is_by_key
+        else _parse_anchors(kind, value, grants=False)
     )
     removed_count = change_confirmed(session, "/dms/cap/remove", lambda: remove_anchors(context, **entries))
     if not removed_count:
@@ -270,9 +273,11 @@ def load(session: Session, context: str, file: Path) -> None:
     session.show(document, ", ".join(f"{k} {v}" for k, v in document.items()))
 
 
-def _parse_anchors(kind: str, value: str) -> dict[str, Any]:
+def _parse_anchors(kind: str, value: str, *, grants: bool) -> dict[str, Any]:
     """Return the given anchors as keyword arguments for `add_anchors` and `remove_anchors`."""
-    return {"roots": (value,)} if kind == "root" else {kind: read_tokens(value)}
+    from node.peers.selectors.dids import resolve_did
+
+    return {"roots": (resolve_did(value, grants=grants),)} if kind == "root" else {kind: read_tokens(value)}
 
 
 def _list_anchor_keys(entries: dict[str, Any]) -> list[str]:

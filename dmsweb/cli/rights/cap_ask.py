@@ -20,12 +20,13 @@ from dmsweb.client import answers
     group=cap,
 )
 @context_option
-@click.option("--who", required=True, metavar="DID", help="A DID, or an account of this site.")
+@click.option("--who", required=True, metavar="NAME|DID", help="A DID, an account, a machine or a site.")
 @click.option("--can", required=True, metavar="PATH", help="Capability path, such as that of a behavior.")
-@click.option("--on", default="", metavar="NODE", help="DID of the node; default: this site's.")
+@click.option("--on", default="", metavar="NODE", help="Name or DID of the node; default: this site's.")
 def check(session: Session, context: str, who: str, can: str, on: str) -> None:
     """Exit with code 1 if the call is not allowed, and with 4 if only the other node knows and did not answer."""
-    who = resolve_subject_did(session, who)
+    who = resolve_subject_did(session, who, grants=False)
+    on = on and resolve_subject_did(session, on, grants=False)
     from node.cap.behaviors.check import evaluate_capability_check
 
     response = cast(

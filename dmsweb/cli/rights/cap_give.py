@@ -45,7 +45,7 @@ def token_options(command: Callable[..., Any]) -> Callable[..., Any]:
             help="How often it may be delegated further; 0: no limit.",
         ),
         click.option(
-            "-a", "--audience", default="", metavar="DID", help="The only node or site that accepts it."
+            "-a", "--audience", default="", metavar="NAME|DID", help="The only node or site that accepts it."
         ),
         click.option("-t", "--topic", "topics", multiple=True, help="Broadcast topic. May be repeated."),
         click.option(
@@ -69,7 +69,7 @@ def token_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-@cli_command("grant", help="Let a DID or an account invoke PATH and everything below it.", group=cap)
+@cli_command("grant", help="Let a DID, an account or a site invoke PATH and everything below it.", group=cap)
 @token_options
 def grant(session: Session, context: str, **options: Any) -> None:
     """Issue a token for the paths, signed by the context's own key, and print it as a token list.
@@ -236,10 +236,10 @@ def _build_token_arguments(
             raise click.UsageError(f"{path!r} is not a path; a path begins with /")
     expires_ns = _parse_expiry_ns(days, expiry) or (_days_from_now_ns(default_days) if default_days else 0)
     return {
-        "subject": resolve_subject_did(session, subject),
+        "subject": resolve_subject_did(session, subject, grants=True),
         "capabilities": paths,
         "expires_ns": expires_ns,
-        "audience": audience,
+        "audience": audience and resolve_subject_did(session, audience, grants=True),
         "topics": topics,
         "depth": depth,
     }

@@ -20,6 +20,7 @@ from node.models import Invitation, Peer
 from node.peers.rules import invitations
 from node.peers.rules.addresses import RecordDocument, describe_clock_offset
 from node.peers.rules.invitations import InvitationLink
+from node.peers.selectors.machines import find_site
 from node.peers.services import invitations as joining
 from node.peers.services.peers import issue_own_address_record, list_own_addresses
 from node.selectors import invitations_visible_to, peers_visible_to
@@ -136,7 +137,7 @@ class AcceptResponse(Message):
 class PeerEndRequest(Message):
     """The site whose agreement ends."""
 
-    did: str = Field(alias="DID")
+    did: str = Field(alias="DID", description="DID, or the name of a known site.")
 
 
 class PeerEndResponse(Message):
@@ -254,7 +255,8 @@ def peers_accept(call: Call, request: AcceptRequest) -> AcceptResponse:
 )
 def peers_end(call: Call, request: PeerEndRequest) -> PeerEndResponse:
     """End the agreement with another site: its tokens are revoked at once, and it is no longer known here."""
-    peer = peers_visible_to(call.invoker).filter(did=request.did).first()
+    named = find_site(request.did)
+    peer = peers_visible_to(call.invoker).filter(pk=named.pk).first() if named else None
     if peer is None:
         raise not_found("site", request.did)
-    return PeerEndResponse(did=request.did, revoked=joining.terminate_agreement(call, peer))
+    return PeerEndResponse(did=peer.did, revoked=joining.terminate_agreement(call, peer))

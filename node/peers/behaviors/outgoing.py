@@ -13,7 +13,7 @@ from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
 from node.cap.ways import WaysLeft, list_access_despite_block
 from node.models import Outgoing, Peer
-from node.peers.selectors.names import find_site
+from node.peers.selectors.machines import find_site
 from node.peers.services import outgoing, peers
 
 

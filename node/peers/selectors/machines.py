@@ -68,9 +68,12 @@ def qualify_machine_name(site_name: str, peer_id: str) -> str:
 class MachineNames:
     """The names of machines and sites, in both directions. Other sites are read once, when they are first needed."""
 
+    def __init__(self, *, with_blocked: bool = False) -> None:
+        self._with_blocked = with_blocked
+
     @cached_property
     def _peers(self) -> list[Peer]:
-        return list(Peer.objects.filter(blocked_at=None))
+        return list(Peer.objects.all() if self._with_blocked else Peer.objects.filter(blocked_at=None))
 
     @cached_property
     def _stored_names(self) -> dict[tuple[str, str], str]:
@@ -123,10 +126,11 @@ class MachineNames:
             dids = [site for site, peer_id in self._stored_names if peer_id == text]
             dids += [peer.did for peer in self._peers if text in map_peer_signing_keys(peer)]
             return [Place(did, (text,)) for did in dids[:1]]
-        return self._places_by_name.get(text, [])
+        return self.places_by_name.get(text, [])
 
     @cached_property
-    def _places_by_name(self) -> dict[str, list[Place]]:
+    def places_by_name(self) -> dict[str, list[Place]]:
+        """The other sites and their machines, under each of their names."""
         places_by_name: dict[str, list[Place]] = {}
         for peer in self._peers:
             peer_ids = tuple(map_peer_signing_keys(peer))
@@ -144,3 +148,14 @@ class MachineNames:
             for name in filter(None, places):
                 places_by_name.setdefault(name, []).append(places[name])
         return places_by_name
+
+
+def find_site(text: str) -> Peer | None:
+    """Return the known site with this DID or name, or with a machine of this name. Raise Refusal if several fit."""
+    if text.startswith("did:"):
+        return Peer.objects.filter(did=text).first()
+    if is_peer_id(text):
+        return Peer.objects.filter(did=Handle.from_peer_id(text).did).first()
+    places = MachineNames(with_blocked=True).places_by_name.get(text, [])
+    sites = Peer.objects.filter(did__in=[place.site for place in places])
+    return require_unique(sites, text, what="known sites", spell=lambda site: site.did, code="ambiguous_name")

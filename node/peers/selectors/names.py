@@ -9,7 +9,6 @@ from collections import Counter
 from functools import cached_property
 
 from capabilities.models import Identity
-from capabilities.people.naming import require_unique
 from capabilities.services import get_did_suffix
 from node.models import Peer
 from node.selectors import get_own_site_name
@@ -44,15 +43,6 @@ class SiteNames:
     def find_peer(self, did: str) -> Peer | None:
         """Return the peer with this DID; None for this site and for one that is no longer known."""
         return self._peers.get(did) if did else None
-
-
-def find_site(text: str) -> Peer | None:
-    """Return the known site with this DID or name. Raise Refusal if several have the name."""
-    # A site chooses its own name, which must not stand in for the DID of another.
-    if text.startswith("did:"):
-        return Peer.objects.filter(did=text).first()
-    sites = Peer.objects.filter(name=text).exclude(name="")
-    return require_unique(sites, text, what="known sites", spell=lambda site: site.did, code="ambiguous_name")
 
 
 def get_site_name(did: str) -> str:

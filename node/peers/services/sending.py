@@ -30,7 +30,7 @@ from node.peers.exclusions import require_agreement_not_ended, require_not_block
 from node.peers.rules.addresses import append_certificate_pin, validate_site_url
 from node.peers.rules.delivery import RefusedThere, ResponseBytes, Unreachable
 from node.peers.rules.multiaddr import extract_peer_id, is_multiaddr, multiaddr_check
-from node.peers.selectors.names import find_site
+from node.peers.selectors.machines import find_site
 from node.peers.services.host import is_p2p_host_up, wait_for_p2p_host
 from node.peers.services.parallel import run_concurrently
 from node.peers.services.peers import record_peer_failure, record_peer_seen, record_response_origin

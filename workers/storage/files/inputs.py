@@ -140,9 +140,15 @@ def _add_datasets(request: ExecutionRequest, allocation: Allocation) -> Executio
             store = prepare_dataset_store(allocation, file.digest)
         except Refusal as refusal:
             raise ExecutorError(Cause.START_FAILED, f"{file.dataset}: {refusal.detail_with_hint}") from None
-        tree = _fetch_for_start(request, store, file.digest, source, partial(store.ensure_tree, file.digest))
+        labelled = replace(request, progress=partial(_report_dataset_progress, request, file.dataset))
+        labelled.progress("preparing")
+        tree = _fetch_for_start(labelled, store, file.digest, source, partial(store.ensure_tree, file.digest))
         mounts.append(Mount(tree, file.path, read_only=True))
     return replace(request, mounts=tuple(mounts))
+
+
+def _report_dataset_progress(request: ExecutionRequest, dataset: str, text: str) -> None:
+    request.progress(f"dataset {dataset[:60]}: {text}")
 
 
 def _add_downloads(request: ExecutionRequest) -> ExecutionRequest:

@@ -8,7 +8,8 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.models import Peer
-from node.peers.selectors.names import SiteNames, find_site
+from node.peers.selectors.machines import find_site
+from node.peers.selectors.names import SiteNames
 
 
 class BillingSiteNames(SiteNames):

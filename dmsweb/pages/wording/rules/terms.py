@@ -10,6 +10,7 @@ import re
 from collections.abc import Container
 from typing import Final
 
+from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from node.pages.rules.states import get_state_label
 
 _QUOTED: Final = re.compile(r"""(`[^`]*`|"[^"]*"|(?<!\w)'[^']*'(?!\w))""")
@@ -33,7 +34,7 @@ _SENTENCES: Final = (
     (r"^queued: ", "waiting: "),
     (r"^shutdown (?=because|requested)", "stop "),
     (r"^asking for bids again$", "looking for a machine again"),
-    (r"^placing here again$", "looking for a machine again"),
+    (r"^placing the workload again$", "looking for a machine again"),
     (r" bids for \d+ nodes?$", " has room"),
     (r"^committing on ", "reserving room on "),
     (r"^committed \d+ allocations?$", "room is reserved"),
@@ -41,8 +42,7 @@ _SENTENCES: Final = (
     (r"^\d+ allocations? started$", "everything has started"),
     (r"^all allocations have completed$", "everything has finished"),
     (r"^(\S+) completed\b", r"\1 finished"),
-    (r"not placed: (?:here: |node1: )?", "no machine fits: "),
-    (r"answered for here\b", "answered"),
+    (r"not placed: ", "no machine fits: "),
     (
         r"this site has no token that allows it to call /dms/deployment/request there",
         "it does not lend to this site",
@@ -106,6 +106,7 @@ def translate_to_ui_terms(text: str) -> str:
 
 
 def _apply_rules(text: str) -> str:
+    text = hide_inner_names(text)
     for pattern, replacement in _RULES:
         text = pattern.sub(replacement, text)
     return _STATUS.sub(lambda match: f"{match[1]} {get_state_label(match[2]).lower()}", text)

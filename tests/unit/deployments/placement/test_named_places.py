@@ -8,14 +8,19 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.models import AcceptedSite, Array, Deployment, Schedule
+from deployments.placement.bids.services.rounds import record_site_bids
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.submission.submitted_file import parse_submitted_file
+from node.actors.invocation import invoke
 from node.models import Peer
 from node.peers.selectors.machines import MachineNames
 from node.peers.services.peers import upsert_peer
 from node.peers.services.remote_nodes import resolve_any_site_node
 from tests.unit.deployments import world
-from tests.unit.deployments.played_site import CHANGING, Provider
+from tests.unit.deployments.played_site import CHANGING, Provider, bids_in, steps, take_work
+from tests.unit.node.doorway import House
 from tests.unit.node.other_site import Other
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -31,6 +36,10 @@ def write_ensemble(kind: str = "service", node: dict[str, Any] | None = None, **
     return json.dumps(
         {"version": "V1", "allocations": {"one": world.allocation(kind)}, "nodes": nodes} | root
     )
+
+
+def call(here: House, path: str, **payload: Any) -> Any:
+    return invoke(identity=here.root, path=f"/dms/node/{path}", payload=payload, source="rest").wire()
 
 
 def add_second_machine(there: Provider) -> str:
@@ -78,3 +87,66 @@ def test_a_name_of_two_sites_is_refused_with_the_choices(here, there):
         with pytest.raises(Refusal) as caught:
             resolve(stranger.name)
         assert set(caught.value.members["choices"]) == {there.peer_id, stranger.actor.host}
+
+
+@pytest.mark.parametrize("machines", [1, 2])
+def test_work_goes_to_the_named_site_although_this_one_has_capacity(here, there, machines):
+    take_work(here)
+    if machines == 2:
+        add_second_machine(there)
+    request = {"Ensemble": write_ensemble(), "On": there.other.name}
+    assert [place["peer_id"] for place in call(here, "deployment/plan", **request)["placements"]] == [
+        there.peer_id
+    ]
+    deployment = Deployment.objects.get(pk=call(here, "deployment/new", **request)["EnsembleID"])
+    deployment_advance(deployment.pk)
+    bid_request = bids_in(deployment)
+    deployment_advance(deployment.pk)
+    steps(deployment)
+    assert deployment.allocations.get().node.peer_id == there.peer_id
+    assert there.committed and '"site"' not in json.dumps(there.committed), (
+        "earlier releases refuse the field"
+    )
+    if machines == 2:
+        stranger = upsert_peer(Other(name="stranger").record(), Peer.Via.HELLO)
+        record_site_bids(bid_request, stranger, {"Bids": []})
+        bid_request.refresh_from_db()
+        assert "tied to another site" in bid_request.unanswered[stranger.did]
+
+
+def test_arrays_and_schedules_store_the_id(here, there):
+    request = {"Ensemble": write_ensemble("task"), "On": there.other.name}
+    call(here, "deployment/array/new", Grid=["RATE=1,2"], Name="grid", **request)
+    call(here, "deployment/schedule/set", When="@daily", Name="daily", **request)
+    for row in (Array.objects.get(), Schedule.objects.get()):
+        assert row.ensemble["V1"]["nodes"]["n"]["peer"] == there.peer_id
+
+
+@pytest.mark.parametrize("path", ["new", "plan", "price", "update/plan"])
+def test_an_unknown_name_is_refused_with_the_known_ones(here, there, path):
+    with pytest.raises(Refusal, match="no machine or site is called 'typo'") as caught:
+        call(here, f"deployment/{path}", Ensemble=write_ensemble(), On="typo")
+    assert there.other.name in caught.value.hint and not Deployment.objects.exists()
+
+
+def test_a_version_cannot_name_a_site_and_keep_running_elsewhere(here, there):
+    take_work(here)
+    add_second_machine(there)
+    key = call(here, "deployment/new", Ensemble=write_ensemble(), On=here.node.name)["EnsembleID"]
+    deployment_advance(key)
+    with pytest.raises(Refusal, match="not at the chosen site"):
+        call(here, "deployment/update", EnsembleID=key, Ensemble=write_ensemble(), On=there.other.name)
+
+
+def test_a_site_named_like_a_did_does_not_get_the_consent(here, there):
+    upsert_peer(Other(name=there.other.did).record(), Peer.Via.HELLO)
+    call(here, "deployment/consent/accept", Site=there.other.did)
+    assert AcceptedSite.objects.get().site == there.other.did
+
+
+def test_site_commands_take_the_listed_name_of_a_machine(here, there):
+    add_second_machine(there)
+    [machine] = call(here, "deployment/plan/machines")["Sites"][1]["Machines"]
+    assert machine["Name"] != there.other.name
+    for path in ("peers/block", "peers/unblock", "peers/end"):
+        assert call(here, path, DID=machine["Name"])["DID"] == there.other.did

@@ -9,6 +9,7 @@ from datetime import timedelta
 
 import pytest
 from django.test import Client
+from django.urls import reverse
 from django.utils import timezone
 
 from capabilities.anchor.rules.context import decide_access
@@ -16,13 +17,13 @@ from capabilities.key.custody import get_keystore_path
 from capabilities.key.rules import keystore
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.models import Context, Token
+from capabilities.models import Context, Identity, Token
 from capabilities.selectors import get_site_context, list_held_tokens, select_token_by_key
 from capabilities.token.rules.tokens import Token as Signed
 from capabilities.token.rules.tokens import TokenList
 from capabilities.token.services import list_expiring_grants
 from dmsweb.accounts.models import User
-from node.models import NodeEvent, Outgoing, Peer
+from node.models import Node, NodeEvent, Outgoing, Peer
 from tests.unit.dmsweb.conftest import Dms
 from tests.unit.node.doorway import house
 from workers.tasks import monitor
@@ -127,3 +128,32 @@ def test_a_click_renews_or_says_which_command_does(dms: Dms) -> None:
     assert "on a hardware wallet" in page
     assert f"./dms cap renew {row.pk}" in page
     assert Token.objects.filter(subject=FRIEND).count() == 2
+
+
+def test_rights_go_to_a_site_by_name_only_if_it_came_by_an_invitation(dms: Dms) -> None:
+    site = Peer.objects.create(did=FRIEND, name="lab", via=Peer.Via.HELLO)
+    for words in (("grant", "lab", PEERS), ("delegate", "lab", PEERS), ("anchor", "--root", "lab")):
+        assert "without an invitation" in dms("cap", *words, code=1)["detail"]
+    Identity.objects.create(did=FRIEND, name="lab", kind=Identity.Kind.PEER)
+    browser = Client()
+    browser.force_login(User.objects.earliest("pk"))
+    form = {"do": "/dms/cap/grant", "subject": "lab", "capabilities": PEERS}
+    assert "without an invitation" in browser.post(reverse("capabilities-do"), form).text
+    assert not list_held_tokens(FRIEND)
+
+    Peer.objects.filter(pk=site.pk).update(via=Peer.Via.INVITED)
+    dms("cap", "grant", "lab", PEERS)
+    assert list_held_tokens(FRIEND) and dms("cap", "check", "--who", "lab", "--can", PEERS)["Allowed"]
+
+    twin = Peer.objects.create(did=encode_did_key(PrivateKey.generate().public), name="lab")
+    assert set(dms("cap", "grant", "lab", PEERS, code=1)["choices"]) == {FRIEND, twin.did}
+
+
+def test_a_site_cannot_take_the_name_of_an_account_or_a_machine(dms: Dms) -> None:
+    user, node = User.objects.latest("pk"), Node.objects.get()
+    for name, owner in ((user.username, user), (node.name, node), (node.peer_id, node)):
+        Peer.objects.update_or_create(did=FRIEND, defaults={"name": name, "via": Peer.Via.INVITED})
+        [token] = TokenList.from_document(
+            {"tok": dms("cap", "grant", "-c", "org", name, PEERS)["tok"]}
+        ).tokens
+        assert token.subject == owner.identity.did

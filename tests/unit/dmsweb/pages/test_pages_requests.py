@@ -57,7 +57,7 @@ def words(people: Any, request: BidRequest) -> str:
 def test_it_says_what_was_answered_and_what_became_of_it(people: Any, lab: Peer) -> None:
     offered, refused = ask(lab, "ab" * 32), ask(lab, "cd" * 32, cores=9_000)
     said = words(people, offered)
-    for text in ("lab", "1 node, round 1", f"{people.node} for here: 0.50 EUR an hour", "Offered"):
+    for text in ("lab", "1 node, round 1", f"{people.node} : 0.50 EUR an hour", "Offered"):
         assert text in said
     said = words(people, refused)
     assert "Refused" in said and "cores" in said and "EUR" not in said
