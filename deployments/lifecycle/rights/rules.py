@@ -13,11 +13,10 @@ from typing import Final
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.model import AllocationSpec
 from deployments.spec.ensemble.problems import Problem
+from deployments.spec.formats.answers import RIGHTS_PATH
 from node.allowance.rules import DEFAULT_RIGHTS, EVERYBODY, AllowanceHint
 
 DROPPED_CAPABILITIES: Final = ("AUDIT_WRITE", "MKNOD", "NET_RAW", "SYS_CHROOT")
-# The path of the warnings. They have no line, because the placement causes them and not the text.
-PATH: Final = "rights"
 RESTRICTIONS_TEXT: Final = (
     f"without {', '.join(DROPPED_CAPABILITIES)} and with no-new-privileges, so chroot, sudo and ping may fail"
 )
@@ -38,7 +37,7 @@ class ContainerRights(StrEnum):
 
 
 MAY_BE_TIGHT: Final = Problem(
-    PATH,
+    RIGHTS_PATH,
     0,
     0,
     f"if another site runs them, containers get tight rights: they run {RESTRICTIONS_TEXT}",
@@ -56,5 +55,9 @@ def build_restriction_warning(machine: str, remedy: AllowanceHint) -> Problem:
     """Return the warning that containers have the tight set on a machine."""
     message = f"containers have tight rights on {machine}: they run {RESTRICTIONS_TEXT}"
     return Problem(
-        PATH, 0, 0, message, f"for Docker's default rights in the next version, {remedy.to(DEFAULT_RIGHTS)}"
+        RIGHTS_PATH,
+        0,
+        0,
+        message,
+        f"for Docker's default rights in the next version, {remedy.to(DEFAULT_RIGHTS)}",
     )

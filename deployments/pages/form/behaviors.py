@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 from pydantic import Field
@@ -27,6 +28,8 @@ from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.peers.selectors.machines import MachineNames, is_peer_id
+
+SITE_LINE = re.compile(r'^site: "(did:[\w:]+)"\n', re.MULTILINE)
 
 
 class FieldView(Message):
@@ -143,7 +146,10 @@ def template_fill(call: Call, request: FillRequest) -> FillResponse:
         values[machine_field], on = (peer_ids[0], "") if len(peer_ids) == 1 else ("", on)
     draft = DeploymentDraft(call.invoker, template, template.defaults | values)
     if request.update:
-        draft = _load_deployed_draft(draft).with_field_values(values)
+        deployed, site = _load_deployed_draft(draft)
+        draft = deployed.with_field_values(values)
+        if not on and machine_field not in values:
+            on = site
     typed = draft.typed.union(values)
     draft = replace(draft, sleep_after=request.sleep_after or draft.sleep_after, typed=typed)
     return FillResponse(
@@ -167,19 +173,18 @@ def _build_folder_value(template: Template, digest: str) -> dict[str, str]:
     return {FOLDER: digest}
 
 
-def _load_deployed_draft(draft: DeploymentDraft) -> DeploymentDraft:
-    """Return the template with the values of the owner's deployment that has the draft's name."""
+def _load_deployed_draft(draft: DeploymentDraft) -> tuple[DeploymentDraft, str]:
+    """Return the template with the values of the owner's deployment that has the draft's name, and its `site`."""
     owner, name = draft.owner, draft.values.get("name", "")
     rows = visible_to(owner).filter(owner=owner, name=name, site="")
     if (deployment := rows.order_by("-created_at").first()) is None:
         raise not_found("deployment", name)
-    deployed = find_refreshed_draft(owner, deployment.source) or find_form_draft(
-        owner, deployment.source, draft.template.name
-    )
+    site_line, text = SITE_LINE.search(deployment.source), SITE_LINE.sub("", deployment.source)
+    deployed = find_refreshed_draft(owner, text) or find_form_draft(owner, text, draft.template.name)
     if deployed is None or deployed.template.name != draft.template.name:
         message = f"the text of {name} is not one of the template {draft.template.name}"
         raise Refusal("invalid_value", message, status=422, hint=f"{DMS} apply changes any deployment")
-    return deployed.with_field_values({"name": name})
+    return deployed.with_field_values({"name": name}), site_line[1] if site_line else ""
 
 
 def _require_template(name: str) -> Template:

@@ -61,3 +61,7 @@ class NamedVolume(TypedDict):
     exists: bool
     similar: str
     note: NotRequired[str]
+
+
+# The path of the warnings about tight rights. They have no line, because the placement causes them and not the text.
+RIGHTS_PATH = "rights"

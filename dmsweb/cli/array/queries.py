@@ -9,6 +9,7 @@ from dmsweb.cli.common.listing import format_age
 from dmsweb.cli.common.output import Table, build_table
 from dmsweb.client import answers
 from dmsweb.client.arrays import format_array_progress
+from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 LIST: Final = "/dms/node/deployment/list/arrays"
 
@@ -23,7 +24,7 @@ def build_arrays_table(arrays: Sequence[answers.ArrayView]) -> Table:
             array["Owner"],
             format_array_progress(array),
             format_age(array["CreatedAt"]),
-            array["Reason"],
+            hide_inner_names(array["Reason"]),
         ]
         for array in arrays
     ]
@@ -37,7 +38,7 @@ def build_tasks_table(tasks: Sequence[answers.TaskView]) -> Table:
         [
             *(str(task["Index"]), task["State"], str(task["Tries"]), task["Machine"]),
             *([task["Values"][name] for name in names] or [task["Line"]]),
-            task["Reason"],
+            hide_inner_names(task["Reason"]),
         ]
         for task in tasks
     ]

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from dmsweb.cli.deployment.show import format_reason_sentence
 from dmsweb.client import answers
+from dmsweb.pages.wording.rules.inner_names import format_subject, hide_inner_names
 
 SIGNS = {"stays": "=", "changes": "~", "comes": "+", "goes": "-"}
 REASONS_SHOWN = 10
@@ -67,13 +68,13 @@ def format_change_plan(plan: answers.ChangePlanResponse) -> Iterator[str]:
         yield from format_difference_lines(plan["Difference"])
         if plan["Stays"]:
             yield f"it keeps: {'; '.join(plan['Stays'])}"
-    yield from plan["Notes"]
+    yield from map(hide_inner_names, plan["Notes"])
     before, after = plan["PriceBefore"]["words"], plan["PriceAfter"]["words"]
     if not plan["Fits"]:
         yield "it does not fit now:"
         for reason in plan["Reasons"][:REASONS_SHOWN]:
             yield (
-                f"    {' '.join(filter(None, (reason.get('peer'), reason.get('subject'))))}: "
+                f"    {' '.join(filter(None, (reason.get('peer'), format_subject(reason.get('subject', '')))))}: "
                 f"{format_reason_sentence(reason)}"
             )
     elif plan["Changed"]:

@@ -19,6 +19,7 @@ from dmsweb.cli.deployment.project import deployment_argument, resolve_deploymen
 from dmsweb.cli.deployment.waiting import EventPrinter, fetch_event_count
 from dmsweb.client import answers
 from dmsweb.client.waiting import sleep_before_next_poll
+from dmsweb.pages.wording.rules.inner_names import format_subject, hide_inner_names
 from node.machine.rules.quantities import format_byte_size
 
 MOVE: Final = "/dms/node/deployment/move"
@@ -78,7 +79,7 @@ def move(
     elif state["State"] == UpdateState.DONE:
         outcome, code = "has moved", 0
     else:
-        outcome, code = f"has not moved: {state['Reason']}", EXIT_FAILED
+        outcome, code = f"has not moved: {hide_inner_names(state['Reason'])}", EXIT_FAILED
     session.show({**route, **state}, f"{route['Name']} {outcome}")
     print_failed_instance_log(session, state["Failed"])
     session.exit(code)
@@ -88,12 +89,12 @@ def _describe_move(route: answers.MoveResponse) -> Iterator[str]:
     if not route["Nodes"]:
         yield f"{route['Name']} runs on {route['To']} already" if route["To"] else "nothing of it runs"
     for node in route["Nodes"]:
-        yield f"{node['Name']} moves from {node['From']} to {route['To'] or 'another machine'}"
+        yield f"{format_subject(node['Name'], route['Name'])} moves from {node['From']} to {route['To'] or 'another machine'}"
         yield from (
             f"  with the volume {volume['Name']} ({format_byte_size(volume['Bytes'])})"
             for volume in node["Volumes"]
         )
-    yield from route["Notes"]
+    yield from map(hide_inner_names, route["Notes"])
 
 
 def _wait_for_move(session: Session, key: str, timeout: float, event_offset: int) -> answers.MoveState:

@@ -27,6 +27,7 @@ from dmsweb.cli.deployment.waiting import (
 )
 from dmsweb.client import answers
 from dmsweb.client.waiting import sleep_before_next_poll
+from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 UPDATE: Final = "/dms/node/deployment/update"
 LEAVING_S = 30.0
@@ -214,7 +215,7 @@ def _find_update(session: Session, key: str, number: int) -> answers.Update | No
 
 def _describe_update(update: answers.Update, short: str) -> str:
     """Return how an update stands."""
-    version, reason = f"version {update['version']}", update["reason"]
+    version, reason = f"version {update['version']}", hide_inner_names(update["reason"])
     back = f"{DMS} cancel {short} goes back"
     match update["state"]:
         case UpdateState.DONE:

@@ -9,9 +9,11 @@ import sys
 import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
 from dmsweb.cli.common.listing import WIDTH, fit_rows_to_width
+from dmsweb.pages.wording.rules.inner_names import format_subject, hide_inner_names
 
 if TYPE_CHECKING:
     from dmsweb.cli.common.progress import TransferProgress
@@ -136,6 +138,7 @@ class Output:
         """Print a problem document to stderr: its detail, each reason that adds something, and its hint."""
         detail = str(document.get("detail") or document.get("title") or "refused")
         hint = str(document.get("hint") or "")
+        detail = hide_inner_names(detail, may_name_files=document.get("status") != HTTPStatus.CONFLICT)
         self.log(f"dms: {detail}")
         reasons = document.get("errors")
         lines = [format_reason_line(reason, hint) for reason in reasons] if isinstance(reasons, list) else []
@@ -159,8 +162,9 @@ def format_reason_line(reason: Any, document_hint: str = "") -> str:
     """
     if not isinstance(reason, Mapping):
         return str(reason)
-    text = str(reason.get("message") or "")
-    where = str(reason.get("subject") or reason.get("path") or "")
+    subject = str(reason.get("subject") or "")
+    text = hide_inner_names(str(reason.get("message") or ""), may_name_files=not subject)
+    where = format_subject(subject) if subject else str(reason.get("path") or "")
     if where and not text.startswith(where):
         text = f"{where}: {text}"
     needed, available = str(reason.get("needed") or ""), str(reason.get("available") or "")

@@ -13,12 +13,14 @@ import click
 from capabilities.rules.times import parse_time_or_span
 from deployments.rules.outcomes import Outcome
 from dmsweb.cli.common.listing import format_age
+from dmsweb.cli.common.machine_names import fetch_machine_did
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.overview import SIZE_COLUMNS, build_deployment_cells
 from dmsweb.cli.deployment.show import format_bid_fields, format_round_suffix
 from dmsweb.client import answers
 from dmsweb.client.instances import format_machine_name
+from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import get_state_label
 
@@ -49,7 +51,7 @@ def print_events(
         "allocation": allocation,
         "node__name": node,
         "kind__in": kind,
-        "actor": actor,
+        "actor": fetch_machine_did(session, actor),
         "at__gte": since and parse_time_or_span("--since", since, now).isoformat(),
         "at__lte": until and parse_time_or_span("--until", until, now).isoformat(),
         "search": search,
@@ -67,7 +69,7 @@ def print_events(
     def render(out: Output) -> None:
         rows = []
         for item in page["items"]:
-            text = item["text"]
+            text = hide_inner_names(item["text"])
             first, *more = [text] if out.wide else textwrap.wrap(text, EVENT_TEXT_WIDTH) or [""]
             rows += [[format_timestamp(item["at"]), item["kind"], first], *(["", "", line] for line in more)]
         out.print_listing(build_table(COLUMNS["events"], rows))
@@ -122,7 +124,12 @@ class ListNameChoice(click.Choice[str]):
 @click.option("--allocation", default="", help="Events: only of the allocation with this id.")
 @click.option("--node", default="", help="Events: only of the node with this name.")
 @click.option("--kind", default="", help="Events: only of these kinds, separated by commas.")
-@click.option("--actor", default="", metavar="DID", help="Events: only those that this actor caused.")
+@click.option(
+    "--actor",
+    default="",
+    metavar="NAME|DID",
+    help="Events: only those that this machine, site or DID caused.",
+)
 @click.option("--since", default="", metavar="WHEN", help="Events: since this time (10m, 7d, or a time).")
 @click.option("--until", default="", metavar="WHEN", help="Events: until this time.")
 @click.option(

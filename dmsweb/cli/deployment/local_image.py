@@ -10,9 +10,9 @@ from typing import Final
 
 from capabilities.rules.product import DMS
 from deployments.rules.failures import Cause, describe_cause
-from dmsweb.cli.common.optional_requests import suppress_missing_or_forbidden
 from dmsweb.cli.common.session import Session
 from dmsweb.client import answers
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 
 PULL_FAILURES: Final = frozenset({Cause.IMAGE_MISSING, Cause.IMAGE_UNAUTHORIZED, Cause.REGISTRY_UNREACHABLE})
 INSPECT_TIMEOUT_S: Final = 5.0

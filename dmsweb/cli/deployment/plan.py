@@ -28,6 +28,7 @@ from dmsweb.cli.node.machine import STORED, build_resources_table
 from dmsweb.client import answers
 from dmsweb.client.files.uploads import Uploads
 from dmsweb.client.submission import build_machines_field, build_on_field
+from dmsweb.pages.wording.rules.inner_names import format_subject, hide_inner_names
 
 
 @cli_command(
@@ -119,7 +120,7 @@ def plan(
     planned = session.call(
         "/dms/node/deployment/plan", {key: value for key, value in request.items() if value}
     )
-    print_placement_warnings(session, planned.get("warnings", []))
+    print_placement_warnings(session, planned.get("warnings", []), with_rights=True)
     document = {"warnings": warnings, **planned}
     print_volume_status(session, planned.get("volumes", []))
     session.show(document, lambda out: _print_plan(out, planned))
@@ -140,16 +141,15 @@ def _print_next_step(session: Session, deployment: str) -> None:
         if not response["Plan"]["actions"]:
             out.print_line(f"nothing to do now: it is {response['Status']}")
         for what in response["Plan"]["waits_for"]:
-            out.print_line(f"waits for {what}")
+            out.print_line(f"waits for {hide_inner_names(what)}")
 
     session.show(response, render)
 
 
 def _print_actions(out: Output, actions: list[answers.PlannedAction]) -> None:
     for number, action in enumerate(actions, 1):
-        out.print_line(
-            f"{number}. {action['action']}{' ' if action['subject'] else ''}{action['subject']}: {action['reason']}"
-        )
+        step = f"{action['action']} {format_subject(action['subject'])}".rstrip()
+        out.print_line(f"{number}. {step}: {hide_inner_names(action['reason'])}")
 
 
 def _print_plan(out: Output, response: answers.PlanResponse) -> None:
@@ -157,7 +157,7 @@ def _print_plan(out: Output, response: answers.PlanResponse) -> None:
     if response["placeable"]:
         rows = [
             [
-                item["subject"],
+                format_subject(item["subject"], "-"),
                 item["peer"],
                 item["site_name"] or "this site",
                 f"{item['cost']:.2f}",
@@ -185,7 +185,7 @@ def _print_plan(out: Output, response: answers.PlanResponse) -> None:
             + (f" now; {DMS} deploy --queue would wait for free resources" if response["would_queue"] else "")
         )
         print_reasons_table(out, response["reasons"])
-    needs = [(item["subject"], item["needed"]) for item in response["allocations"]]
+    needs = [(format_subject(item["subject"]), item["needed"]) for item in response["allocations"]]
     order = ("needed", "free", "allocated", "committed", *STORED, "used_by_others", "onboarded")
     totals = cast("Mapping[str, answers.ResourcesView]", response["totals"])
     needs += [(name.replace("_", " "), totals[name]) for name in order if name in totals]

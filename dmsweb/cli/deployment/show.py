@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING
 import click
 
 from capabilities.rules.product import DMS
-from deployments.spec.formats.answers import NEVER_HTTP, Doubt, GivenPort, Reason
+from deployments.spec.formats.answers import NEVER_HTTP, RIGHTS_PATH, Doubt, GivenPort, Reason
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
 from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state, format_machine_name
+from dmsweb.pages.wording.rules.inner_names import LABEL, format_subject, hide_inner_names
 from dmsweb.pages.wording.rules.terms import strip_group_prefixes, translate_to_ui_terms
 from node.machine.rules.binding import format_port_binding
 from node.machine.rules.quantities import format_byte_size
@@ -41,7 +42,7 @@ def format_deployment_heading(deployment: answers.DeploymentDetail) -> str:
 
 def format_reason_sentence(reason: Reason) -> str:
     """Return a reason as one sentence that includes its numbers."""
-    text = str(reason.get("message") or reason.get("check", ""))
+    text = hide_inner_names(str(reason.get("message") or reason.get("check", "")))
     needed, available = str(reason.get("needed", "")), str(reason.get("available", ""))
     if not (needed and available) or (needed in text and available in text):
         return text
@@ -64,16 +65,22 @@ def format_round_suffix(allocation: answers.Allocation) -> str:
     )
 
 
-def print_placement_warnings(session: Session, warnings: list[Doubt]) -> list[Doubt]:
-    """Print and return the site's warnings about the placement. Those about a line of the file were printed before."""
+def print_placement_warnings(
+    session: Session, warnings: list[Doubt], *, with_rights: bool = False
+) -> list[Doubt]:
+    """Print and return the site's warnings about the placement. Those about a line of the file were printed before.
+
+    Few programs notice tight rights, so only a plan and a failure print that warning, `with_rights`.
+    """
     placement_warnings = [warning for warning in warnings if not warning["line"]]
     for warning in placement_warnings:
-        session.output.log(_format_warning(warning))
+        if with_rights or warning["path"] != RIGHTS_PATH:
+            session.output.log(_format_warning(warning))
     return placement_warnings
 
 
 def _format_warning(warning: Doubt) -> str:
-    return f"warning: {warning['message']}; {warning['hint']}"
+    return f"warning: {hide_inner_names(warning['message'])}; {warning['hint']}"
 
 
 def print_inherited_publications(
@@ -114,7 +121,7 @@ def print_parts_table(out: Output, parts: list[answers.Share]) -> None:
     rows = [
         [
             part["site_name"],
-            ", ".join(part["nodes"]),
+            ", ".join(format_subject(node, LABEL) for node in part["nodes"]),
             str(part["epoch"]),
             get_state_label(part["state"]),
             format_timestamp(part["heard_at"]),
@@ -161,8 +168,12 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         for line in format_service_urls(session, document["allocations"]):
             out.print_line(line)
         print_suggested_action(out, document["reasons"])
+        has_failures = any(
+            row["status"] == "failed" or row.get("early_ends") for row in document["allocations"]
+        )
         for warning in document.get("warnings", ()):
-            out.print_line(_format_warning(warning))
+            if has_failures or warning["path"] != RIGHTS_PATH:
+                out.print_line(_format_warning(warning))
         groups = {allocation["ensemble_node"] for allocation in document["allocations"]}
         rows = [
             [
@@ -253,12 +264,12 @@ def build_reason_rows(reasons: list[Reason]) -> list[list[str]]:
     for reason in reasons:
         # People have not chosen the names of these ensemble nodes.
         subject = re.sub(r"^(here|node\d+)$", "", reason.get("subject") or reason.get("path", ""))
-        where = f"{reason.get('peer', '')} {subject}".strip()
+        where = f"{reason.get('peer', '')} {format_subject(subject)}".strip()
         rows.append(
             [
                 where,
-                reason.get("message") or reason.get("check", ""),
-                *(str(reason.get(name, "")) for name in ("needed", "available", "hint")),
+                hide_inner_names(reason.get("message") or reason.get("check", "")),
+                *(hide_inner_names(str(reason.get(name, ""))) for name in ("needed", "available", "hint")),
             ]
         )
     return rows

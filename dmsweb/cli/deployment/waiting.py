@@ -13,6 +13,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, LogSanitizer, Output
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.local_image import explain_local_image
 from dmsweb.cli.deployment.show import (
     format_deployment_heading,
     format_service_urls,
@@ -27,6 +28,7 @@ from dmsweb.client.waiting import (
     is_instance_up,
     wait_until_settled,
 )
+from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from dmsweb.pages.wording.rules.terms import strip_group_prefixes, translate_to_ui_terms
 
 if TYPE_CHECKING:
@@ -83,7 +85,7 @@ class EventPrinter:
         rows = [row for row in fetch_allocations(self._session, self._key) if not is_instance_up(row)]
         details = [f"{row['name']}: {row.get('progress') or row['status']}" for row in rows[:3]]
         return (
-            "; ".join(filter(None, [document["reason"], *details]))
+            "; ".join(filter(None, [hide_inner_names(document["reason"]), *details]))
             or format_deployment_state(document).lower()
         )
 
@@ -120,7 +122,15 @@ def wait_and_report_outcome(
         "reason": document["reason"],
     }
     outcome |= extra_fields
-    if placement := print_placement_warnings(session, document.get("warnings", [])):
+    has_failed = document["status"] == "Failed" or "unwell" in document
+    remedy = (
+        explain_local_image(session, document, session.pages("/allocations/", deployment=deployment_id))
+        if has_failed
+        else ""
+    )
+    if placement := print_placement_warnings(
+        session, document.get("warnings", []), with_rights=has_failed and not remedy
+    ):
         outcome["warnings"] = [*extra_fields.get("warnings", ()), *placement]
 
     runs = document["status"] == "Running" and not document["only_tasks"]
@@ -129,7 +139,10 @@ def wait_and_report_outcome(
         out.print_line(format_deployment_heading(document))
         for line in format_service_urls(session, fetch_services(session, deployment_id) if runs else ()):
             out.print_line(line)
-        print_suggested_action(out, document["reasons"])
+        if remedy:
+            out.print_line(remedy)
+        else:
+            print_suggested_action(out, document["reasons"])
 
     session.show(outcome, render)
     complete = print_result_hints(session, document)
@@ -139,7 +152,7 @@ def wait_and_report_outcome(
             f"still {state} after {timeout:g} s; the deployment continues: {DMS} show {deployment_id[:8]}"
         )
         session.exit(EXIT_TIMED_OUT)
-    if document["status"] == "Failed" or "unwell" in document:
+    if has_failed:
         print_failed_log_tails(session, document)
         if document["status"] != "Failed":
             session.output.log(

@@ -11,13 +11,18 @@ import click
 from deployments.spec.template.rules import summarize_template_names
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.command_line import invoke_command
+from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.output import build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.cli.files.folder_option import FolderOrRepository
 from dmsweb.client import answers
 from dmsweb.client.files.repository import FETCH_S
+from dmsweb.client.files.upload import upload_or_fetch_folder
 
 template = create_command_group("template", help="Deploy a template, or add templates from Git repositories.")
 TEMPLATES: Final = "/dms/node/deployment/list/templates"
+FILL: Final = "/dms/node/deployment/plan/template"
+TRIAL_DIGEST: Final = "0" * 64
 # The form takes the values of these kinds on a line each, or as words.
 SEPARATORS: Final = {"variables": "\n", "paths": " ", "mounts": " "}
 
@@ -76,8 +81,21 @@ def show(session: Session, name: str, search: str, group: str) -> None:
 @click.option(
     "--sleep-after", default="", metavar="TIME", help="It sleeps after so long without use, such as 30m."
 )
+@click.option(
+    "--upload",
+    metavar="FOLDER",
+    help="It works in a copy of this folder, at /work. The address of a Git repository works, too.",
+)
+@on_option
 def deploy(
-    session: Session, name: str, words: tuple[str, ...], only_print: bool, update: bool, sleep_after: str
+    session: Session,
+    name: str,
+    words: tuple[str, ...],
+    only_print: bool,
+    update: bool,
+    sleep_after: str,
+    upload: str | None,
+    on: str,
 ) -> None:
     """Let the site fill the template, and go on as `deploy`."""
     fields = _fetch_template(session, name)["Fields"]
@@ -94,10 +112,20 @@ def deploy(
         for index, field in enumerate(fields)
         if (field_values := read.params[f"field{index}"])
     }
-    response = session.call(
-        "/dms/node/deployment/plan/template",
-        {"Name": name, "Values": values, "Update": update, "SleepAfter": sleep_after},
-    )
+    # A template's own field keeps its option.
+    field_names = {field["Name"] for field in fields}
+    if on and "on" in field_names:
+        values["on"], on = on, ""
+    if upload is not None and "upload" in field_names:
+        values["upload"], upload = upload, None
+    request: dict[str, object] = {"Name": name, "Values": values, "Update": update, "SleepAfter": sleep_after}
+    if on:
+        request["On"] = on
+    if upload is not None:
+        folder = FolderOrRepository().convert(upload, None, None)
+        session.call(FILL, request | {"Folder": TRIAL_DIGEST})  # a mistake must not cost a long upload
+        request["Folder"], _ = upload_or_fetch_folder(session, folder)
+    response = session.call(FILL, request)
     if only_print:
         session.show(response, response["Ensemble"].rstrip())
         return
@@ -105,8 +133,8 @@ def deploy(
         session.output.log(f"differs: {text}")
     for url in response["Addresses"]:
         session.output.log(f"web address: {url}")
-    with tempfile.TemporaryDirectory() as folder:
-        (file := Path(folder, "template.yaml")).write_text(response["Ensemble"], encoding="utf-8")
+    with tempfile.TemporaryDirectory() as scratch:
+        (file := Path(scratch, "template.yaml")).write_text(response["Ensemble"], encoding="utf-8")
         invoke_command("apply" if update else "deploy", ["-f", str(file), *read.args])
 
 

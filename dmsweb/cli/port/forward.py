@@ -20,6 +20,7 @@ from deployments.access.worker_interfaces import OpenFailedError
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.terminal import build_websocket_refusal, connect_site_websocket
+from dmsweb.pages.wording.rules.inner_names import format_subject
 from workers.streams.connection.socket import SocketCarrier
 from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
 from workers.streams.connection.transport import open_carried_transport
@@ -61,7 +62,7 @@ def _print_listening(session: Session, target: ForwardTarget, local_port: int) -
         session.output.print_json_line(document)
     else:
         session.output.print_line(
-            f"{LOOPBACK}:{local_port} is port {target.port} of {target.name}; Ctrl-C ends this"
+            f"{LOOPBACK}:{local_port} is port {target.port} of {format_subject(target.name)}; Ctrl-C ends this"
         )
 
 

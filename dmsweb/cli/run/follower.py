@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 import time
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from capabilities.rules.legacy_text import is_gap_notice
@@ -27,7 +28,13 @@ class LogStreamFollower:
     """
 
     def __init__(
-        self, session: Session, allocation: str, stream: str, lock: threading.Lock, attempt: int = 0
+        self,
+        session: Session,
+        allocation: str,
+        stream: str,
+        lock: threading.Lock,
+        attempt: int = 0,
+        before_print: Callable[[], None] = lambda: None,
     ) -> None:
         self.stream = stream
         self.chunks: list[bytes] = []
@@ -37,6 +44,7 @@ class LogStreamFollower:
         self._path = f"/allocations/{allocation}/logs/"
         self._client = Transport.connect(session.home, session.url, session.token)
         self._lock = lock
+        self._before_print = before_print
         self._attempt = attempt
         self._written_bytes = 0
         self._progressed_at = 0.0
@@ -86,6 +94,8 @@ class LogStreamFollower:
             with self._lock:
                 if turn != self._turn:
                     return
+                if chunk:
+                    self._before_print()
                 if kind == NOTICE:
                     self._report_notice(chunk)
                 elif skip_bytes < len(chunk):

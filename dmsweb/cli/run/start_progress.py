@@ -4,42 +4,58 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 
 from dmsweb.cli.common.listing import WIDTH
 from dmsweb.cli.common.output import Output, replace_control_characters
 from dmsweb.cli.common.progress import ERASE
-from dmsweb.cli.deployment.show import format_machine_name
 from dmsweb.client import answers
+from dmsweb.client.instances import format_machine_name
 from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
 
 
 class StartProgress:
-    """Prints the machine, and below it one line that changes. Standard error must be a terminal."""
+    """Prints the machine, and below it one line that changes. Call `show` only if standard error is a terminal."""
 
     def __init__(self, output: Output) -> None:
         self._output = output
         self._machine = ""
         self._line = ""
+        self._has_output = False
+        self._lock = threading.RLock()
 
     def show(self, deployment: answers.DeploymentDetail, allocation: answers.Allocation | None) -> None:
         """Show the present step. Once the command has started, the line is left to its output."""
         if allocation is None:
             self._draw(translate_to_ui_terms(deployment["reason"]) or "looking for a machine")
             return
+        self.show_machine(allocation)
+        self._draw((allocation["progress"] or "starting") if allocation["status"] == "pending" else "")
+
+    def show_machine(self, allocation: answers.Allocation) -> None:
+        """Name the machine, unless it is the same as before."""
         if (machine := format_machine_name(allocation)) != self._machine:
             self.clear()
             self._machine = machine
             self._output.log(f"running on {machine}")
-        self._draw((allocation["progress"] or "starting") if allocation["status"] == "pending" else "")
 
     def clear(self) -> None:
         """Erase the changing line, so that something else can be printed."""
         self._draw("")
 
+    def yield_to_output(self) -> None:
+        """Erase the line for good. The threads that print the log call this first."""
+        with self._lock:
+            self.clear()
+            self._has_output = True
+
     def _draw(self, line: str) -> None:
-        if line == self._line:
-            return
-        self._line = line
+        with self._lock:
+            if line != self._line and not self._has_output:
+                self._line = line
+                self._write_line(line)
+
+    def _write_line(self, line: str) -> None:
         try:
             # A line that wraps could not be erased.
             width = (os.get_terminal_size(sys.stderr.fileno()).columns or WIDTH) - 1

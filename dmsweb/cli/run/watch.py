@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import os
 import signal
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -17,11 +18,15 @@ from deployments.rules.states import TERMINAL
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, format_reason_line
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC, build_terminal_fields
+from dmsweb.cli.deployment.local_image import explain_local_image
+from dmsweb.cli.deployment.show import print_placement_warnings
 from dmsweb.cli.files.stdin import ENDED_CODES, NOT_YET, StdinFeeder
 from dmsweb.cli.run.follower import LogStreamFollower
+from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.client import answers
 from dmsweb.client.files.results import ResultsDownloader
 from dmsweb.client.waiting import sleep_before_next_poll
+from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 EXIT_DMS_ERROR = 125  # dms failed, not the command; `exec` uses the same code
 EXIT_INTERRUPTED = 130
@@ -60,11 +65,17 @@ class RunWatcher:
         self.signal = 0
         self.timed_out = False
         self.said: set[str] = set()
+        self.at_terminal = sys.stderr.isatty() and not session.json
+        self.progress = StartProgress(session.output)
+        self.is_starting = True
 
     def follow_until_exit(self, remove: bool) -> int:
         """Follow the deployment until it has ended, and return the exit code."""
         with self._catch_signals():
-            document = self._wait_until_ended()
+            try:
+                document = self._wait_until_ended()
+            finally:
+                self.progress.clear()
         return EXIT_INTERRUPTED if document is None else self._report_outcome(document, remove)
 
     @contextmanager
@@ -102,10 +113,10 @@ class RunWatcher:
                     self.interrupts = 1
                     self._shut_down()
                     with suppress(OSError):  # the reader of a pipe may have got the same signal
-                        self.session.output.log(f"{signal.Signals(self.signal).name}: shutting it down")
+                        self._log(f"{signal.Signals(self.signal).name}: shutting it down")
                 if self.limit is not None and time.monotonic() > self.limit and not self.timed_out:
                     self.timed_out = True
-                    self.session.output.log(f"not finished after {self.timeout_s:g} s: shutting it down")
+                    self._log(f"not finished after {self.timeout_s:g} s: shutting it down")
                     self._shut_down()
                 sleep_before_next_poll(self.began)
                 if self.session.interrupted:
@@ -114,11 +125,11 @@ class RunWatcher:
                 self.session.interrupted = False
                 self.interrupts += 1
                 if self.interrupts > 1:
-                    self.session.output.log(
+                    self._log(
                         f"no longer waiting for the end; {DMS} show {self.key[:8]} shows the deployment"
                     )
                     return None
-                self.session.output.log("shutting it down; press Ctrl-C again to return without waiting")
+                self._log("shutting it down; press Ctrl-C again to return without waiting")
                 self._shut_down()
 
     def _poll(self) -> answers.DeploymentDetail:
@@ -126,7 +137,9 @@ class RunWatcher:
         has_changed, self.status = document["status"] != self.status, document["status"]
         if document.get("awaits") and document["status"] == "Preparing" and "awaits" not in self.said:
             self.said.add("awaits")
-            self.session.output.log(document["reason"])
+            self._log(document["reason"])
+        if self.at_terminal and (self.is_starting or has_changed):
+            self._show_progress(document)
         if self.tty and document["status"] not in TERMINAL:
             if document["status"] == "Running" and not self.attached and not self.interrupts:
                 self._print_ports()
@@ -136,6 +149,15 @@ class RunWatcher:
         if document["status"] == "Running" and "ports" not in self.said:
             self._print_ports()
         return document
+
+    def _log(self, text: str) -> None:
+        self.progress.clear()
+        self.session.output.log(text)
+
+    def _show_progress(self, document: answers.DeploymentDetail) -> None:
+        allocation = next(iter(self.session.pages("/allocations/", deployment=self.key)), None)
+        self.is_starting = allocation is None or allocation["status"] == "pending"
+        self.progress.show(document, allocation)
 
     def _follow_current_instance(self) -> None:
         """Print the log of the task's instance. It gets another one if its GPU fails or its machine is taken back."""
@@ -150,9 +172,15 @@ class RunWatcher:
         if self.instance:
             self._leave_replaced_instance()
             attempt = current["attempt"]  # without it, the log may begin with that of the attempt before
+        if self.at_terminal:
+            self.progress.show_machine(current)
         self.instance, lock = instance, threading.Lock()
         for stream in ("stdout", "stderr"):
-            self.followers.append(LogStreamFollower(self.session, instance, stream, lock, attempt))
+            self.followers.append(
+                LogStreamFollower(
+                    self.session, instance, stream, lock, attempt, self.progress.yield_to_output
+                )
+            )
             self.followers[-1].start()
         if self.feeder is not None:
             self.feeder.start()
@@ -166,7 +194,7 @@ class RunWatcher:
         self.followers = []
         if not has_run:
             return
-        self.session.output.log(f"the command starts again; {DMS} show {self.key[:8]} says why")
+        self._log(f"the command starts again; {DMS} show {self.key[:8]} says why")
         if self.feeder is not None and self.feeder.has_attached:
             self.feeder.problem = Refusal("input_consumed", "an earlier attempt has read it")
             self._shut_down()
@@ -175,6 +203,7 @@ class RunWatcher:
         """Connect this terminal to that of the command until it ends. If it has ended before, its log is printed."""
         from dmsweb.cli.deployment.terminal import run_exec_session
 
+        self.progress.yield_to_output()
         request = {"EnsembleID": self.key, "Attach": True} | build_terminal_fields(has_tty=True)
         try:
             code = run_exec_session(self.session, self.session.call(EXEC, request)["Path"], has_tty=True)
@@ -192,16 +221,14 @@ class RunWatcher:
         self.said.add("ports")
         for item in self.session.pages("/allocations/", deployment=self.key):
             for port in item["ports"]:
-                self.session.output.log(
-                    f"port {port['public']} leads to {port['private']}/{port['protocol']}"
-                )
+                self._log(f"port {port['public']} leads to {port['private']}/{port['protocol']}")
 
     def _shut_down(self) -> None:
         try:
             self.session.call("/dms/node/deployment/shutdown", {"ID": self.key})
         except Refusal as refusal:
             # The deployment may have ended by itself at this moment; the next poll shows that.
-            self.session.output.log(refusal.detail)
+            self._log(refusal.detail)
 
     def _report_outcome(self, document: answers.DeploymentDetail, remove: bool) -> int:
         if self.feeder is not None:
@@ -242,13 +269,25 @@ class RunWatcher:
         self.session.show(outcome, lambda out: None)
         for text in missing:
             self.session.output.print_problem({"detail": f"a part of the output is missing: {text}"})
-        if document["status"] == "Failed" and (exit_code is None or allocations[0]["reason"] != "exit_code"):
-            self.session.output.print_problem({"detail": document["reason"] or "failed"})
-            for line in dict.fromkeys(format_reason_line(reason) for reason in reasons):
-                self.session.output.log(f"  - {line}")
+        if document["status"] == "Failed":
+            self._explain_failure(document, allocations, exit_code)
         if remove:
             self._delete_deployment(has_output=not missing)
         return code
+
+    def _explain_failure(
+        self, document: answers.DeploymentDetail, allocations: list[answers.Allocation], exit_code: int | None
+    ) -> None:
+        if remedy := explain_local_image(self.session, document, allocations):
+            self.session.output.report_problem(remedy)
+        elif exit_code is None or allocations[0]["reason"] != "exit_code":
+            self.session.output.report_problem(hide_inner_names(document["reason"]) or "failed")
+            for line in dict.fromkeys(
+                map(format_reason_line, document["reasons"] if exit_code is None else ())
+            ):
+                self._log(f"  - {hide_inner_names(line)}")
+        elif self.at_terminal:  # a script gets only the command's own output
+            print_placement_warnings(self.session, document.get("warnings", []), with_rights=True)
 
     def _compute_exit_code(self, document: answers.DeploymentDetail, exit_code: int | None) -> int:
         if self.timed_out:
@@ -265,9 +304,9 @@ class RunWatcher:
             message = (
                 f"the deployment stays, because not all has come back: {DMS} delete {self.key[:8]} deletes it"
             )
-            self.session.output.log(message)
+            self._log(message)
             return
         try:
             self.session.call("/dms/node/deployment/delete", {"ID": self.key})
         except Refusal as refusal:
-            self.session.output.log(f"the deployment was not deleted: {refusal.detail}")
+            self._log(f"the deployment was not deleted: {refusal.detail}")

@@ -10,6 +10,8 @@ from pathlib import Path
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.formats.bundle import encode_length_prefix
 from deployments.spec.formats.ignore import IgnoreRules
+from dmsweb.client.files.ignore import make_ignore_file_reader, warn_about_private_files
+from dmsweb.client.files.repository import fetch_repository_on_site
 from dmsweb.client.files.scan import ScannedBundle, scan_into_bundle
 from dmsweb.client.reporting import ByteCounter
 from dmsweb.client.retry import retry_while_unreachable
@@ -58,6 +60,17 @@ def upload_path(
             f"uploaded {name}: {min(sender.sent, total) / MIB:.1f} of {total / MIB:.1f} MiB were new"
         )
     return scanned
+
+
+def upload_or_fetch_folder(session: SiteSession, folder: Path | str) -> tuple[str, int]:
+    """Upload a folder, or let the site fetch a repository; return the digest and the size of the files."""
+    if isinstance(folder, str):
+        fetched = fetch_repository_on_site(session, folder)
+        return fetched.digest, fetched.size
+    ignored = IgnoreRules.for_upload(make_ignore_file_reader(folder))
+    warn_about_private_files(session.output, folder, f"the folder {folder}", ignored)
+    scanned = upload_path(session, folder, str(folder), ignored=ignored, dated=True)
+    return scanned.digest, scanned.bundle.size
 
 
 class ChunkUploader:

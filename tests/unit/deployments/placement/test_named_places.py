@@ -150,3 +150,13 @@ def test_site_commands_take_the_listed_name_of_a_machine(here, there):
     assert machine["Name"] != there.other.name
     for path in ("peers/block", "peers/unblock", "peers/end"):
         assert call(here, path, DID=machine["Name"])["DID"] == there.other.did
+
+
+@pytest.mark.parametrize("machines", [1, 2])
+def test_the_update_of_a_template_keeps_its_place(here, there, machines):
+    if machines == 2:
+        add_second_machine(there)
+    text = call(here, "deployment/plan/template", Name="workspace", On=there.other.name)["Ensemble"]
+    assert (there.peer_id if machines == 1 else there.other.did) in text
+    call(here, "deployment/new", Ensemble=text)
+    assert call(here, "deployment/plan/template", Name="workspace", Update=True)["Ensemble"] == text

@@ -1,0 +1,95 @@
+"""Commands choose a machine by its name, and say in plain words where work runs or why it cannot."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation, Deployment
+from dmsweb.cli.common.output import Output
+from dmsweb.cli.common.progress import ERASE
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.local_image import explain_local_image
+from dmsweb.cli.run.start_progress import StartProgress
+from node.image.models import Image
+from node.models import Node
+from tests.unit.deployments import world
+from tests.unit.dmsweb.cli.test_cli_consent import dms
+
+pytestmark = pytest.mark.slow
+
+__all__ = ["dms"]
+
+
+@pytest.fixture
+def machine(dms) -> Node:
+    Node.objects.update(
+        name="gpu-pc",
+        executors={name: {"available": True, "detail": "", "hint": ""} for name in ("docker", "process")},
+        preferences={"container_rights": "tight"},
+    )
+    container = world.allocation(executor="docker", execution={"type": "docker", "image": "mine"})
+    Path("box.json").write_text(json.dumps(world.ensemble({"one": container}, metadata={"name": "box"})))
+    return Node.objects.get()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "deploy -f ensemble.json --on",
+        "apply -f ensemble.json --on",
+        "site template deploy workspace --on",
+        "site template deploy workspace --node",
+    ],
+)
+def test_the_name_chooses_the_machine(dms, machine, line):
+    assert "this site knows gpu-pc" in dms(f"{line} typo", 1)
+    dms(f"{line} gpu-pc")
+    assert machine.peer_id in Deployment.objects.get().source
+
+
+def test_an_empty_name_does_not_mean_anywhere(dms):
+    assert "the name is empty" in dms("deploy -f ensemble.json --on=", 2)
+
+
+def test_only_a_plan_and_a_failure_warn_of_tight_rights(dms, machine):
+    plan = dms("plan -f box.json --on gpu-pc")
+    submitted = dms("deploy -f box.json")
+    deployment_advance(Deployment.objects.get().pk)
+    assert "NET_RAW" in plan and "NET_RAW" not in submitted + dms("show box")
+    Allocation.objects.update(status="failed")
+    assert "NET_RAW" in dms("show box")
+    assert not re.search(r"\bhere\b", plan + dms("show box") + dms("get events"))
+
+
+def test_an_image_on_another_machine_gets_the_option_for_it(dms, machine):
+    dms("deploy -f box.json")
+    Image.objects.create(node=machine, image_id="sha256:1", names=["mine:latest"], label="mine:latest")
+    session, failed = Session(), {"name": "one", "node": "lab", "reason": "image_missing"}
+    assert "add --on gpu-pc" in explain_local_image(session, session.deployment("box"), [failed])
+    assert not explain_local_image(session, session.deployment("box"), [failed | {"node": "gpu-pc"}])
+
+
+def test_progress_never_overwrites_the_output_of_the_command(monkeypatch):
+    screen, device = os.openpty()
+    allocation = {"node": "gpu-pc", "site_name": "", "status": "pending"}
+    with os.fdopen(screen) as reader, os.fdopen(device, "w") as terminal, monkeypatch.context() as patch:
+        patch.setattr(sys, "stderr", terminal)
+        progress = StartProgress(Output())
+        progress.show({}, allocation | {"progress": "image 40 %"})
+        progress.yield_to_output()
+        progress.show({}, allocation | {"progress": "image 100 %"})
+        Output().log("output")
+        assert reader.buffer.readline() == b"running on gpu-pc\r\n"
+        assert reader.buffer.readline().decode() == f"{ERASE}image 40 %{ERASE}output\r\n"
+
+
+def test_a_refusal_keeps_a_file_name_that_looks_like_an_inner_name(capsys):
+    Output().print_problem({"detail": "allocation here.web has no here.txt", "status": 404})
+    assert capsys.readouterr().err == "dms: allocation web has no here.txt\n"
