@@ -12,6 +12,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.rules.states import UNFINISHED
 from deployments.spec.ensemble.parse import has_schedule
 from deployments.spec.ensemble.text.shorthand import ShorthandError
+from deployments.spec.formats.answers import RIGHTS_PATH
 from dmsweb.client import answers, arguments
 from dmsweb.client.api_session import ApiSession
 from dmsweb.client.arguments import Awaited, Grid, StrPath, list_texts
@@ -294,7 +295,8 @@ class Client:
     def _submit_job(self, submitter: Submitter, request: Mapping[str, object]) -> Job:
         accepted: answers.NewDeploymentResponse = submitter.call("/dms/node/deployment/new", request)
         for warning in accepted.get("Warnings", ()):
-            if not warning["line"]:  # the others were reported with the file
+            # Those with a line were reported with the file. Tight rights matter only after a failure.
+            if not warning["line"] and warning["path"] != RIGHTS_PATH:
                 self._session.output.log(f"warning: {warning['message']}")
         return Job(self._session, accepted["EnsembleID"])
 

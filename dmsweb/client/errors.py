@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from capabilities.rules.refusal import Refusal
+from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 if TYPE_CHECKING:
     from dmsweb.client.job import Job
@@ -25,7 +26,7 @@ class JobFailed(Refusal):
 
     def __init__(self, job: Job | JobArray, reason: str, *, stopped: bool = False) -> None:
         summary = f"{job.name} ({job.id[:8]}) {'was stopped' if stopped else 'has failed'}"
-        detail = f"{summary}: {reason}" if reason else summary
+        detail = f"{summary}: {hide_inner_names(reason)}" if reason else summary
         super().__init__("job_stopped" if stopped else "job_failed", detail, status=409)
         self.job = job
 

@@ -19,12 +19,9 @@ from deployments.spec.ensemble.text.shorthand import (
     parse_volume_shorthand,
 )
 from deployments.spec.ensemble.text.source import decode_source, read_source_file
-from deployments.spec.formats.ignore import IgnoreRules
 from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv
 from deployments.spec.translate.project.interpolation import chain_variables
-from dmsweb.client.files.ignore import make_ignore_file_reader, warn_about_private_files
-from dmsweb.client.files.repository import fetch_repository_on_site
-from dmsweb.client.files.upload import upload_path
+from dmsweb.client.files.upload import upload_or_fetch_folder
 from dmsweb.client.session import SiteSession
 
 ALLOCATION: Final = "main"
@@ -231,17 +228,6 @@ def render_valid_ensemble(task: SingleTask) -> str:
 
 def upload_task_folder(session: SiteSession, task: SingleTask, folder: Path | str, *, disk: str) -> str:
     """Upload the task's folder, and return the ensemble that runs in it. Without `disk`, the folder decides that."""
-    digest, size = _upload_or_fetch_folder(session, folder)
+    digest, size = upload_or_fetch_folder(session, folder)
     task = replace(task, folder=digest, disk=disk or f"{size + EXTRA_DISK_BYTES}B")
     return dump_escaped_ensemble(task.build_ensemble())
-
-
-def _upload_or_fetch_folder(session: SiteSession, folder: Path | str) -> tuple[str, int]:
-    """Upload a folder, or let the site fetch a repository; return the digest and the size of the files."""
-    if isinstance(folder, str):
-        fetched = fetch_repository_on_site(session, folder)
-        return fetched.digest, fetched.size
-    ignored = IgnoreRules.for_upload(make_ignore_file_reader(folder))
-    warn_about_private_files(session.output, folder, f"the folder {folder}", ignored)
-    scanned = upload_path(session, folder, str(folder), ignored=ignored, dated=True)
-    return scanned.digest, scanned.bundle.size

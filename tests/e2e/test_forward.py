@@ -96,7 +96,7 @@ def _quiet(port: int) -> bytes:
 def test_a_port_on_which_nothing_listens_is_told_at_once(site: Site, deployment: str) -> None:
     with forwarded(site, "echoes", "0:9999") as (port, command):
         assert command.stderr is not None
-        assert "nothing listens on port 9999 of here.one" in command.stderr.readline()
+        assert "nothing listens on port 9999 of one" in command.stderr.readline()
         assert _quiet(port) == b""
         assert "nothing listens on port 9999" in command.stderr.readline()
 

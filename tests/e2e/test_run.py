@@ -6,12 +6,14 @@ import json
 import os
 import signal
 import subprocess
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from docker import DockerClient
 
 from tests.e2e.working import IMAGE, containers, reached
+from tests.support.pseudo import Pseudo
 from tests.support.require import ROOT, require
 from tests.support.services import free_port, wait_for
 from tests.support.site import Site
@@ -254,3 +256,40 @@ def test_a_sandbox_leaves_results_too(onboarded: Site, tmp_path: Path) -> None:
     assert "back/link leads out of the folder, to '/etc'" in done.stderr
     # A link cannot lead the site to a file of the machine.
     assert "there is no /work/out/link/passwd, or it is outside of /work" in done.stderr
+
+
+@pytest.mark.usefixtures("onboarded")
+def test_a_terminal_is_told_the_named_machine_and_a_script_is_not(site: Site) -> None:
+    machine = site.cli("machines").stdout.splitlines()[1].split()[0]
+    words = ["run", "--rm", "--cpu", "0.1", "--on", machine, IMAGE, "echo", "hello"]
+    assert site.cli(*words).stderr == ""
+    environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
+    with closing(Pseudo([str(ROOT / "dms"), *words], environment)) as terminal:
+        assert f"running on {machine}\r\n" in terminal.until("hello")
+        assert terminal.ended() == 0
+
+
+@pytest.mark.usefixtures("onboarded")
+def test_a_template_works_in_an_uploaded_folder_on_the_named_machine(site: Site, tmp_path: Path) -> None:
+    machine = site.cli("machines").stdout.splitlines()[1].split()[0]
+    (tmp_path / "note").write_text("uploaded")
+    line = (
+        f"site template deploy workspace --name desk --image {IMAGE} --cores 0.1 --ram 0.1 --disk 0.1 --wait"
+    )
+    try:
+        site.cli(*line.split(), "--node", machine, "--upload", str(tmp_path))
+        assert site.cli("exec", "desk", "--", "cat", "note").stdout == "uploaded"
+    finally:
+        site.cli("delete", "desk", "--stop", "--volumes", check=False)
+
+
+@pytest.mark.usefixtures("onboarded")
+def test_an_image_that_only_the_local_engine_has_gets_one_sentence(site: Site, tmp_path: Path) -> None:
+    # Client and site share one engine here, so a program stands for the laptop's.
+    (docker := tmp_path / "docker").write_text('#!/bin/sh\n[ "$*" = "image inspect -- only-mine:1" ]\n')
+    docker.chmod(0o755)
+    laptop = Site(site.home, {**site.environment, "PATH": f"{tmp_path}:{os.environ['PATH']}"})
+    [sentence] = laptop.cli("run", "--rm", "--pull", "never", "only-mine:1", check=False).stderr.splitlines()
+    assert "only-mine:1 is on your computer" in sentence and "push it" in sentence
+    other = laptop.cli("run", "--rm", "--pull", "never", "nobodys:1", check=False).stderr
+    assert "main failed" in other and "your computer" not in other and "here." not in other

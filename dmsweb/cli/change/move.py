@@ -89,7 +89,8 @@ def _describe_move(route: answers.MoveResponse) -> Iterator[str]:
     if not route["Nodes"]:
         yield f"{route['Name']} runs on {route['To']} already" if route["To"] else "nothing of it runs"
     for node in route["Nodes"]:
-        yield f"{format_subject(node['Name'], route['Name'])} moves from {node['From']} to {route['To'] or 'another machine'}"
+        name = format_subject(node["Name"], route["Name"])
+        yield f"{name} moves from {node['From']} to {route['To'] or 'another machine'}"
         yield from (
             f"  with the volume {volume['Name']} ({format_byte_size(volume['Bytes'])})"
             for volume in node["Volumes"]

@@ -9,7 +9,6 @@ import sys
 import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
 from dmsweb.cli.common.listing import WIDTH, fit_rows_to_width
@@ -138,7 +137,7 @@ class Output:
         """Print a problem document to stderr: its detail, each reason that adds something, and its hint."""
         detail = str(document.get("detail") or document.get("title") or "refused")
         hint = str(document.get("hint") or "")
-        detail = hide_inner_names(detail, may_name_files=document.get("status") != HTTPStatus.CONFLICT)
+        detail = hide_inner_names(detail, may_name_files=True)
         self.log(f"dms: {detail}")
         reasons = document.get("errors")
         lines = [format_reason_line(reason, hint) for reason in reasons] if isinstance(reasons, list) else []

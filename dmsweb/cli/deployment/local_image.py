@@ -26,7 +26,7 @@ def explain_local_image(
         if allocation["reason"] not in PULL_FAILURES:
             continue
         spec = deployment["ensemble"]["V1"]["allocations"].get(allocation["name"], {})
-        execution = spec.get("execution", {})
+        execution = spec.get("execution", {}).get("params", {})
         image = execution.get("image")
         # With these options, the pull fails also on a machine that has the image.
         if not image or execution.get("pull_policy") == "always" or execution.keys() & {"build", "platform"}:

@@ -180,7 +180,7 @@ async def _probe_target(target: ForwardTarget) -> None:
     try:
         streams = await target.connect()
     except Refusal as error:
-        target.session.output.log(f"dms: {error.detail}; connections work as soon as it answers")
+        target.session.output.report_problem(f"{error.detail}; connections work as soon as it answers")
         return
     streams.writer.close()
 
@@ -190,7 +190,7 @@ async def _forward_connection(target: ForwardTarget, local: StreamPair) -> None:
     try:
         remote = await target.connect()
     except Refusal as error:
-        target.session.output.log(f"dms: {error.detail}")
+        target.session.output.report_problem(error.detail)
         with contextlib.suppress(OSError):
             local.writer.transport.abort()
         return

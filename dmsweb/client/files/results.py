@@ -24,6 +24,7 @@ from deployments.spec.formats.entries import describe_link_escape
 from deployments.spec.formats.results import AttemptResults
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
+from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, NS, FileOperationError, Tree, format_file_name
 from workers.storage.browse.unpacker import StagedFile, Unpacker, UnpackOptions
 
@@ -233,7 +234,7 @@ def _open_results_archive(session: SiteSession, allocation: str, path: str) -> B
             if refusal.code != "results_awaited":
                 raise
             if not waits:
-                session.output.log(refusal.detail)
+                session.output.log(hide_inner_names(refusal.detail))
                 waits = True
         time.sleep(PAUSE_S)
 

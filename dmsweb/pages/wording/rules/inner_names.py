@@ -29,6 +29,10 @@ _NODE_LISTS: Final = (
 _ONLY_NODE: Final = re.compile(rf"(?<=not placed: ){_NAME}: |(?<=answered) for {_NAME}$")
 # node1.lab.example is the name of a host.
 _PREFIX: Final = rf"{_BEGIN}(?:here|node1)\.(?=\w[\w-]*+(?!/|[.:]\w))"
+_PREFIX_OF_ALLOCATION: Final = re.compile(
+    rf"(allocation |(?:port \d+|disk limit|results) of ){_PREFIX}|{_PREFIX}(?=[\w~-]+ (?:does not run|has ended|"
+    "has no network|runs in a|cannot reach|is (?:no container|pending|running|stopped|completed|failed|node lost)))"
+)
 
 
 def hide_inner_names(text: str, *, may_name_files: bool = False) -> str:
@@ -38,7 +42,7 @@ def hide_inner_names(text: str, *, may_name_files: bool = False) -> str:
     text = _ONLY_NODE.sub("", text)
     for pattern in _NODE_LISTS:
         text = pattern.sub(_replace_in_list, text)
-    return re.sub(f"(?<=allocation ){_PREFIX}" if may_name_files else _PREFIX, "", text)
+    return _PREFIX_OF_ALLOCATION.sub(r"\1", text) if may_name_files else re.sub(_PREFIX, "", text)
 
 
 def format_subject(subject: str, default: str = "") -> str:

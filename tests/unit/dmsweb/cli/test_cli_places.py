@@ -16,7 +16,9 @@ from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.progress import ERASE
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.local_image import explain_local_image
+from dmsweb.cli.main import run
 from dmsweb.cli.run.start_progress import StartProgress
+from dmsweb.client.transport import SiteRefusal
 from node.image.models import Image
 from node.models import Node
 from tests.unit.deployments import world
@@ -43,6 +45,7 @@ def machine(dms) -> Node:
     "line",
     [
         "deploy -f ensemble.json --on",
+        "run -d mine --on",
         "apply -f ensemble.json --on",
         "site template deploy workspace --on",
         "site template deploy workspace --node",
@@ -93,3 +96,17 @@ def test_progress_never_overwrites_the_output_of_the_command(monkeypatch):
 def test_a_refusal_keeps_a_file_name_that_looks_like_an_inner_name(capsys):
     Output().print_problem({"detail": "allocation here.web has no here.txt", "status": 404})
     assert capsys.readouterr().err == "dms: allocation web has no here.txt\n"
+
+
+def test_an_earlier_site_is_not_asked_again_without_the_name(monkeypatch, capsys, tmp_path):
+    payloads = []
+
+    def refuse(session, path, payload, timeout_s):
+        payloads.append(payload)
+        raise SiteRefusal({"errors": [{"check": "extra_forbidden", "path": "On"}]}, 400)
+
+    monkeypatch.setenv("DMS_HOME", str(tmp_path))
+    monkeypatch.setattr(Session, "_invoke", refuse)
+    assert run(["run", "-d", "--yes", "--on", "gpu-pc", "mine"]) == 125
+    assert [payload["On"] for payload in payloads] == ["gpu-pc"]
+    assert "before release 0.5" in capsys.readouterr().err
