@@ -163,7 +163,7 @@ def require_running_at_site(deployment: Deployment, ensemble: Ensemble) -> None:
                 "pinned",
                 f"{deployment.name} runs on {node.name}, which is not at the chosen site",
                 status=409,
-                hint=f"name one machine of that site, and it moves there; {DMS} machines lists them",
+                hint=f"name one machine of that site, and it moves there; {DMS} machines shows them",
             )
 
 

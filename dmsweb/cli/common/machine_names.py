@@ -17,7 +17,7 @@ def fetch_machine_did(session: Session, name: str) -> str:
         if site["DID"] and name in (site["Name"], *(machine["Name"] for machine in site["Machines"]))
     ]
     if not dids:
-        hint = f"{DMS} machines lists them; a DID works, too"
+        hint = f"{DMS} machines shows them; a DID works, too"
         raise Refusal("not_found", f"no machine or site is called {name[:200]!r}", status=404, hint=hint)
     if len(dids) > 1:
         detail = f"several known sites are called {name}: {', '.join(dids)}"

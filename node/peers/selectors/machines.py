@@ -84,7 +84,11 @@ class MachineNames:
         """Return a name for a machine of another site that means no other machine."""
         name = self._stored_names.get((peer.did, peer_id)) or peer.name
         is_own = any(stored == name for (site, _), stored in self._stored_names.items() if not site)
-        if name and not is_own and self._match_other_sites(name) == [Place(peer.did, (peer_id,))]:
+        if (
+            name not in ("", OWN_SITE)
+            and not is_own
+            and self._match_other_sites(name) == [Place(peer.did, (peer_id,))]
+        ):
             return name
         return qualify_machine_name(peer.name, peer_id)
 
@@ -114,7 +118,7 @@ class MachineNames:
             "not_found",
             f"no machine or site is called {text[:200]!r}",
             status=404,
-            hint=f"this site knows {', '.join(names)}; {DMS} machines lists them",
+            hint=f"this site knows {', '.join(names)}; {DMS} machines shows them",
         )
 
     def _match_other_sites(self, text: str) -> list[Place]:

@@ -52,7 +52,7 @@ def machine(dms) -> Node:
     ],
 )
 def test_the_name_chooses_the_machine(dms, machine, line):
-    assert "this site knows gpu-pc" in dms(f"{line} typo", 1)
+    assert "this site knows gpu-pc" in dms(f"{line} typo", 125 if line.startswith("run") else 1)
     dms(f"{line} gpu-pc")
     assert machine.peer_id in Deployment.objects.get().source
 
