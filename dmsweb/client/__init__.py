@@ -52,7 +52,7 @@ _MODULES = {
     "JobFailed": "dmsweb.client.errors",
     "Machine": "dmsweb.client.machines",
     "Progress": "dmsweb.client.callbacks",
-    "Refusal": "capabilities.rules.refusal",
+    "Refusal": "dmsweb.client.errors",  # the client package has no top-level `capabilities`
     "RunOptions": "dmsweb.client.client",
     "SyncResult": "dmsweb.client.volumes.sync",
     "Task": "dmsweb.client.job_array",

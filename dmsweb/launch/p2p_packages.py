@@ -83,7 +83,11 @@ def describe_how_to_install(folder: Path = Path(sys.prefix)) -> str:
     """Return how the network's packages can be installed into the environment `folder`."""
     if get_venv_python_version(folder) > NEWEST_PYTHON:
         return f"to get libp2p, create {folder} anew with Python 3.11 to 3.13"
-    return "install the package with its extra p2p: pipx install 'dmsweb[p2p]'" if INSTALLED else HINT
+    return (
+        "install the package with its extra p2p: in a checkout, pipx install --force '.[p2p]'"
+        if INSTALLED
+        else HINT
+    )
 
 
 def describe_why_missing(checkout: Path) -> str:

@@ -11,6 +11,7 @@ from deployments.remote.lending.views import lending
 from dmsweb.accounts import views as people
 from dmsweb.accounts.device.views import device
 from dmsweb.accounts.token import views as token
+from dmsweb.client_package.views import download_client_wheel, show_client_setup
 from dmsweb.pages import audit, caps, search, views
 from dmsweb.proxy.views import open_name, open_port, publish_port, tls_allowed
 
@@ -30,6 +31,8 @@ urlpatterns = [
     path("deployments/<str:pk>/publish/<str:allocation>/<int:port>/", publish_port, name="publish-port"),
     path("open/<str:name>/", open_name, name="open"),
     path("tls/allowed", tls_allowed),
+    path("client/", show_client_setup, name="client"),
+    path("client/<str:filename>", download_client_wheel, name="client-wheel"),
     path("lending/", lending, name="lending"),
     path("account/quota/", quota_page, name="quota"),
     path("account/price/", price_limit, name="price-limit"),

@@ -16,6 +16,7 @@ import httpx
 import pytest
 from packaging.requirements import Requirement
 
+from dmsweb.client_package.wheel import build_client_wheel
 from dmsweb.home import Home
 from dmsweb.manual.contents import load_chapters, map_attachments, map_page_sources
 from tests.support.require import require
@@ -100,7 +101,10 @@ def test_the_demo_runs_and_writes_nothing_beside_its_home(installed: Environment
 
 
 def test_help_has_every_page_and_picture_of_the_manual(installed: Environment) -> None:
-    listing = "from dmsweb.manual.contents import *; print(chapters(), *sources(), *sorted(attachments()))"
+    listing = (
+        "from dmsweb.manual.contents import *; "
+        "print(load_chapters(), *map_page_sources(), *sorted(map_attachments()))"
+    )
     python = installed.folder / "venv" / "bin" / "python"
     found = subprocess.check_output([python, "-I", "-c", listing], cwd=installed.folder, text=True)
     assert found == " ".join([str(load_chapters()), *map_page_sources(), *sorted(map_attachments())]) + "\n"
@@ -150,9 +154,34 @@ def test_an_extra_pins_every_package_of_its_lock_files(
     assert pinned == {name: f"=={version}" for name, version in locked_versions(*locks).items()}
 
 
+def test_installed_server_builds_the_same_client_as_the_checkout(installed: Environment) -> None:
+    code = "from dmsweb.client_package.wheel import *; print(build_client_wheel().sha256)"
+    digest = subprocess.check_output([installed.folder / "venv/bin/python", "-I", "-c", code], text=True)
+    assert digest.strip() == build_client_wheel().sha256
+
+
+@pytest.mark.timeout(400)
+def test_installing_or_removing_either_package_leaves_the_other_working(installed: Environment) -> None:
+    wheel = build_client_wheel()
+    (client := installed.folder / wheel.filename).write_bytes(wheel.content)
+    install, uninstall = ("install", "--no-deps", "--no-index", "--no-compile"), ("uninstall", "--yes")
+    for arguments, has_server in (
+        ((*install, str(client)), True),
+        ((*uninstall, "dmsweb"), False),
+        ((*install, str(installed.wheel)), True),
+        ((*uninstall, "dmsweb-client"), True),
+    ):
+        installed.pip(*arguments)
+        result = installed.dms("up", "--help")
+        assert ("--detach" if has_server else "only the client") in result.stdout + result.stderr, arguments
+        python = installed.folder / "venv/bin/python"
+        subprocess.run([python, "-I", "-c", "from dmsweb.client import Client"], check=True)
+
+
 def test_it_is_removed_whole(installed: Environment) -> None:
     installed.dms("down")
     installed.pip("uninstall", "--yes", "dmsweb")
     left = {path.name for path in installed.packages.iterdir() if path.name != "__pycache__"}
     assert left == {"node", "tests.pth"}
+    assert not (installed.folder / "venv/bin/dms").exists()
     assert (installed.packages / "node" / "__init__.py").read_text() == FOREIGN

@@ -21,7 +21,8 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import run_confirmed
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.remaining_access import print_remaining_access
-from dmsweb.cli.common.session import Session, cli_command, create_command_group, require_linux
+from dmsweb.cli.common.server_only import require_server
+from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.client import answers
 from dmsweb.launch.processes.members import list_site_urls
 
@@ -325,7 +326,7 @@ def set_up_account_services(session: Session) -> ModuleType:
     """
     if session.url:
         raise build_local_only_refusal(session, "this command works")
-    require_linux()
+    require_server()
     os.environ["DMS_HOME"] = str(session.home.root)
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
     # The user wants to see the result only; the log lines of the dispatcher belong in the logs of a site.

@@ -5,13 +5,21 @@ from __future__ import annotations
 import traceback
 
 from capabilities.rules.full_disk import find_disk_full_refusal
-from capabilities.rules.product import DMS
+from capabilities.rules.product import CLIENT_ONLY, DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common.server_only import build_no_server_refusal
 from dmsweb.home import Home
 
 
 def translate_unexpected_error(error: Exception, home: Home) -> Refusal:
     """Return the refusal that explains `error`. For a fault of dms itself, `trace` holds the traceback."""
+    if (
+        CLIENT_ONLY
+        and isinstance(error, ImportError)
+        and (error.name or "").startswith(("dmsweb.", "django"))
+    ):
+        # Commands such as `cap` import the server before they open the database.
+        return build_no_server_refusal()
     if full := find_disk_full_refusal(error, home.root):
         return full
     if isinstance(error, OSError) and error.strerror:

@@ -26,6 +26,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import run_confirmed
 from dmsweb.cli.common.output import Output
+from dmsweb.cli.common.server_only import require_server
 from dmsweb.client.saved_login import apply_saved_login
 from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
@@ -116,7 +117,7 @@ class Session(SiteSession):
                 hint="omit --url, or run it on the machine of that site",
             )
         self.url = self.token = ""
-        require_linux()
+        require_server()
         if not os.geteuid() and command.rpartition(" ")[2] not in ROOT_COMMANDS:
             from dmsweb.launch.service.places import become_owner
 
@@ -228,13 +229,6 @@ def apply_global_options(session: Session, options: Mapping[str, Any]) -> None:
         session.url = options["url"]
     if options.get("token"):
         session.token = options["token"]
-
-
-def require_linux() -> None:
-    """Raise Refusal on a machine that cannot have a site of its own, such as one with macOS."""
-    if sys.platform != "linux":
-        hint = f"{DMS} login URL lets this machine use a site on another one"
-        raise Refusal("needs_linux", "a site needs Linux", hint=hint)
 
 
 def cli_command(

@@ -156,13 +156,16 @@ def resolve_destination(session: Session, text: str) -> Handle:
 
 def _fetch_node_handle(address: str) -> Handle:
     """Return the handle of the node at `address`, which its site tells. Raises Refusal."""
-    import httpx  # slow to load, and few calls name an address
+    from urllib3.exceptions import HTTPError
+
+    from dmsweb.client.connections import create_connection_pool
 
     site = validate_site_url(address, allow_http=True)
     try:
-        response = httpx.get(f"{site}/api/v1/actor/handle", timeout=5.0, trust_env=False)
+        with create_connection_pool(site, True, direct=True) as pool:
+            response = pool.request("GET", f"{site}/api/v1/actor/handle", timeout=5.0, redirect=False)
         return Handle.parse(response.json())
-    except (httpx.HTTPError, ValueError) as error:
+    except (HTTPError, ValueError) as error:
         raise Refusal(
             "unreachable",
             f"{site} does not tell the handle of its node: {error}",

@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING
 
 import click
 
+from capabilities.rules.product import CLIENT_ONLY
+from dmsweb.cli.common.server_only import MissingServerCommand
 from dmsweb.cli.common.session import HELP_OPTIONS, DmsGroup, create_command_group
-from dmsweb.cli.help.table import COMMANDS, FEATURED_COMMANDS, NOUNS, SIDEBAR, Noun
+from dmsweb.cli.help.table import COMMANDS, FEATURED_COMMANDS, NOUNS, SERVER_COMMANDS, SIDEBAR, Noun
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -22,6 +24,12 @@ def _import_command(import_path: str) -> click.Command:
     command = getattr(importlib.import_module(f"dmsweb.cli.{module}"), attribute)
     assert isinstance(command, click.Command)
     return command
+
+
+def _load_command(name: str) -> click.Command:
+    if CLIENT_ONLY and name in SERVER_COMMANDS:
+        return MissingServerCommand(name)
+    return _import_command(COMMANDS[name])
 
 
 class NounGroup(DmsGroup):
@@ -40,7 +48,7 @@ class NounGroup(DmsGroup):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return the verb with this name, or None."""
         if cmd_name in self.noun.verbs.split():
-            return _import_command(COMMANDS[cmd_name])
+            return _load_command(cmd_name)
         if self.noun.listing and cmd_name in (self.noun.default, "ls"):
             return _import_command(self.noun.listing)
         return self._load_own_group().get_command(ctx, cmd_name)
@@ -69,7 +77,7 @@ class LazyGroup(DmsGroup):
         """Import and return the command, or None if no command has that name."""
         if cmd_name in NOUNS:
             return create_command_group(cmd_name, help=NOUNS[cmd_name].about, cls=NounGroup)
-        return _import_command(COMMANDS[cmd_name]) if cmd_name in COMMANDS else None
+        return _load_command(cmd_name) if cmd_name in COMMANDS else None
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

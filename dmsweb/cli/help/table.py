@@ -116,6 +116,12 @@ COMMANDS: Final = {
     "wait": "familiar.verbs:wait",
     "worker": "launch.worker:worker",
 }
+# The client package lacks the code of these commands.
+SERVER_COMMANDS: Final = frozenset(
+    name
+    for name, target in COMMANDS.items()
+    if target.startswith("launch.") and name not in ("backups", "completion")
+)
 
 
 @dataclass(frozen=True, slots=True)

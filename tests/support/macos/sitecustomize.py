@@ -1,5 +1,7 @@
 """Make Python look as it does on macOS: another platform, without the names that only Linux has."""
 
+import ctypes.util  # noqa: F401 - later it would look for a part that Debian's Python lacks
+import fcntl
 import os
 import platform
 import select
@@ -26,3 +28,12 @@ for module, names in ONLY_LINUX.items():
 sysconfig.get_config_vars()
 sys.platform = "darwin"
 platform.system = lambda: "Darwin"
+
+
+def fcntl_with_getpath(handle, command, argument=0, linux_fcntl=fcntl.fcntl):
+    if command == fcntl.F_GETPATH:
+        return os.fsencode(os.path.realpath(f"/proc/self/fd/{handle}")).ljust(len(argument), b"\0")
+    return linux_fcntl(handle, command, argument)
+
+
+fcntl.F_GETPATH, fcntl.fcntl = 50, fcntl_with_getpath

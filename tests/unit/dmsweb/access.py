@@ -214,7 +214,8 @@ TEAM_D: deployments/<owner:owner>/<str:name>/change/ deployments/<owner:owner>/<
 OP: deployments/<owner:owner>/<str:name>/move/
 V: open/<str:name>/
 V: help/ help/<slug:name>/ help/file/<path:name>
-EVERYBODY: tls/allowed
+V: client/
+EVERYBODY: tls/allowed client/<str:filename>
 TEAM_D: deployments/<str:pk>/publish/<str:allocation>/<int:port>/
 TEAM_D: POST:deployments/<str:pk>/publish/<str:allocation>/<int:port>/
 TEAM_D: deployments/<str:pk>/terminal/<str:allocation>/ deployments/<str:pk>/files/<str:allocation>/

@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
@@ -105,7 +106,13 @@ def pin_file(folder: int, name: bytes, kind: str) -> Iterator[str]:
     if not PIN:  # a person's own computer, where nothing else works on the files
         if KINDS.get(stat.S_IFMT(os.lstat(name, dir_fd=folder).st_mode)) != kind:
             raise FileNotFoundError(errno.ENOENT, f"it is no {kind}", name)
-        os.fchdir(folder)
+        if sys.platform == "darwin":
+            import fcntl  # the interpreter of a helper may lack it
+
+            # A program that syncs through the Python API must keep its working directory.
+            name = fcntl.fcntl(folder, fcntl.F_GETPATH, bytes(1024)).partition(b"\0")[0] + b"/" + name
+        else:
+            os.fchdir(folder)
         yield os.fsdecode(name)
         return
     handle = os.open(name, PIN | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)

@@ -1,0 +1,46 @@
+"""Refuses commands that need a site on this machine, if the machine or the installed package cannot run one."""
+
+from __future__ import annotations
+
+import sys
+from typing import NoReturn
+
+import click
+
+from capabilities.rules.product import CLIENT_ONLY, DMS
+from capabilities.rules.refusal import Refusal
+
+
+def require_server() -> None:
+    """Raise Refusal if no site can run here: on another system than Linux, or with only the client package."""
+    if CLIENT_ONLY or sys.platform != "linux":
+        raise build_no_server_refusal()
+
+
+def build_no_server_refusal() -> Refusal:
+    """Return the refusal that says what a site needs."""
+    login_hint = f"{DMS} login URL lets this machine use a site on another one"
+    if sys.platform != "linux":
+        return Refusal("needs_linux", "a site needs Linux", hint=login_hint)
+    return Refusal(
+        "needs_server",
+        "this command needs the server package, and only the client is installed",
+        hint=f"run it on the site's machine, or run `pip install .` in a checkout of dmsweb; {login_hint}",
+    )
+
+
+class MissingServerCommand(click.Command):
+    """Takes the place of a command whose code the client package lacks."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name, help="Needs the server package.")
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Accept all arguments, because the answer is the same."""
+        if "--json" in args and ctx.obj is not None:
+            ctx.obj.json = True
+        return []
+
+    def invoke(self, ctx: click.Context) -> NoReturn:
+        """Say what to install."""
+        raise build_no_server_refusal()

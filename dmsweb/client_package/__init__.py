@@ -1,0 +1,1 @@
+"""Builds the package `dmsweb-client` from the sources of this release, and lets people download it."""

@@ -1,0 +1,144 @@
+"""The client package has all that its commands import, needs nothing of the server, and comes from the site."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import json
+import re
+import shlex
+import subprocess
+import sys
+import tomllib
+import zipfile
+from importlib import metadata
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+
+from dmsweb.client_package.modules import find_server_import, list_client_modules, read_imports
+from dmsweb.client_package.views import get_client_wheel
+from dmsweb.home import Home
+from dmsweb.setup.certificate import ensure_certificate
+from node.peers.services.peers import read_own_tls_fingerprint
+from tests.support.require import ROOT
+from tests.support.wheel import locked_versions
+
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("client_package")]
+# These import the server only for annotations, or in functions that open the database of a site on this machine.
+MAY_IMPORT_SERVER_LAZILY = {
+    "deployments.access.worker_interfaces",
+    "dmsweb.cli.accounts.user",
+    "dmsweb.cli.common.impact",
+    "dmsweb.cli.launch.backup",
+    "dmsweb.cli.launch.backups",
+    "dmsweb.cli.rights.audit",
+    "dmsweb.cli.rights.cap",
+    "dmsweb.cli.rights.cap_ask",
+    "dmsweb.cli.rights.cap_give",
+}
+RUN_COMMAND = "from dmsweb.__main__ import main; main()"
+IMPORT_EVERYTHING = """
+import pkgutil, dmsweb
+for module in pkgutil.walk_packages(dmsweb.__path__, "dmsweb."):
+    if ".rich." not in module.name:
+        __import__(module.name)
+from dmsweb.client import *
+import workers
+assert workers.OWNER == "the project"
+from dmsweb.cli.common.output import Output, build_table
+Output().print_table(build_table(["name"], [["数据"]]))
+from dmsweb._bundled.rich import progress
+"""
+
+
+@pytest.fixture(scope="module")
+def site_packages(tmp_path_factory) -> Path:
+    """The unpacked wheel, with links to the libraries that it declares and to no others."""
+    folder = tmp_path_factory.mktemp("client")
+    zipfile.ZipFile(io.BytesIO(get_client_wheel().content)).extractall(folder)
+    distributions = list(metadata.distributions(path=[str(folder)]))
+    for distribution in distributions:
+        for requirement in map(Requirement, distribution.requires or ()):
+            if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
+                distributions.append(metadata.distribution(requirement.name))
+        for name in {file.parts[0] for file in distribution.files} - {"__pycache__"}:
+            if not (folder / name).exists():
+                (folder / name).symlink_to(distribution.locate_file(name))
+    return folder
+
+
+def run_python(
+    site_packages: Path, folder: Path, code: str, *arguments: str
+) -> subprocess.CompletedProcess[str]:
+    setup = f"import site; site.addsitedir({str(site_packages)!r})\n"
+    return subprocess.run(
+        [sys.executable, "-S", "-c", setup + code, *arguments],
+        cwd=folder,
+        env={"HOME": str(folder), "PYTHONUTF8": "1", "PYTHONPATH": str(ROOT / "tests/support/macos")},
+        capture_output=True,
+        text=True,
+    )
+
+
+def test_client_modules_import_only_client_dependencies_even_lazily():
+    chains = []
+    for module in list_client_modules():
+        imports = read_imports(module)
+        names = imports.at_load if module in MAY_IMPORT_SERVER_LAZILY else imports.anywhere
+        chains += [f"{module} -> {chain}" for chain in map(find_server_import, names) if chain]
+    assert chains == []
+
+
+def test_every_module_loads_on_simulated_macos_beside_modules_of_the_project(site_packages, tmp_path):
+    (tmp_path / "workers.py").write_text("OWNER = 'the project'")
+    code = f"import sitecustomize{IMPORT_EVERYTHING}{RUN_COMMAND}"
+    result = run_python(site_packages, tmp_path, code, "help", "--all")
+    assert result.returncode == 0, result.stderr
+    assert "数据" in result.stdout
+    assert re.search(r"site upgrade\s+Needs the server package", result.stdout)
+
+
+@pytest.mark.parametrize("command", ["up --detach", "site", "people login-link", "backups key", "cap list"])
+def test_server_command_says_what_to_install(site_packages, tmp_path, command):
+    result = run_python(site_packages, tmp_path, RUN_COMMAND, *command.split(), "--json")
+    assert json.loads(result.stdout)["type"].endswith(":needs_server"), result.stderr
+    assert (result.returncode, "pip install ." in result.stderr) == (1, True)
+
+
+def test_sync_keeps_the_working_directory_on_simulated_macos(site_packages, tmp_path):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / "file").write_text("content")
+    code = """import sitecustomize, os
+from dmsweb._bundled.workers.storage.transfer.listing import open_regular_file
+with open_regular_file(os.open("data", os.O_RDONLY), b"file") as handle:
+    print(os.read(handle, 99).decode(), os.getcwd())"""
+    assert run_python(site_packages, tmp_path, code).stdout == f"content {tmp_path}\n"
+
+
+def test_build_from_git_bundles_the_locked_version_of_rich():
+    build_system = tomllib.loads((ROOT / "deploy/client/pyproject.toml").read_text())["build-system"]
+    assert build_system["requires"] == [f"rich=={locked_versions('requirements.txt')['rich']}"]
+
+
+@pytest.mark.parametrize("self_signed", [False, True])
+def test_page_has_commands_to_install_and_log_in(people, client, settings, tmp_path, self_signed):
+    browser = people.client("bob")
+    settings.DMS_TLS_SELF, settings.DMS_HOME = self_signed, Home(tmp_path)
+    settings.DMS_HOME.create()
+    ensure_certificate(settings.DMS_HOME)
+    context = browser.get("/client/", secure=True).context
+    *command, link = shlex.split(context["install_command"])
+    assert command == ["pip", "install", *["--trusted-host", "testserver"] * self_signed]
+    url, digest = link.split("#sha256=")
+    assert hashlib.sha256(client.get(url).content).hexdigest() == digest
+    assert client.get("/client/dmsweb_client-0.1-py3-none-any.whl").status_code == 404
+    pin = f"#sha256={read_own_tls_fingerprint()}" * self_signed
+    assert shlex.split(context["login_command"]) == ["dms", "login", f"https://testserver{pin}"]
+
+
+def test_no_instruction_installs_the_project_from_an_index():
+    bare_name = r"""(pip|pipx|tool) install ['"]?dmsweb(-client)?(\[[a-z0-9-]+\])?(['"`]|$)"""
+    search = subprocess.run(["git", "grep", "-nE", bare_name], cwd=ROOT, capture_output=True, text=True)
+    assert (search.stdout, search.returncode) == ("", 1)
