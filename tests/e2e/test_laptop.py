@@ -161,5 +161,6 @@ def test_example_of_the_guide_passes_mypy_and_runs_in_jupyter(laptop):
     (laptop.project / "workers.py").write_text("raise SystemExit('a module of the project was imported')")
     shutil.rmtree(laptop.project / "out", ignore_errors=True)
     (laptop.home / "notebook.py").write_text(RUN_IN_KERNEL)
-    assert laptop.run("python ../notebook.py") == "trained\nnvidia0\n"
+    cell_value = [laptop.project / "out"]
+    assert laptop.run("python ../notebook.py") == f"trained\nnvidia0\n{cell_value}"
     assert (laptop.project / "out" / "checkpoint").read_text() == "ihg\n"
