@@ -26,9 +26,9 @@ from node.network.membership import MembershipProtocol
 from node.network.messages import MemberMessage, OutboundMemberMessage
 from tests.support.services import PATIENCE_S, free_port
 from workers.p2p.control import HostControlClient
-from workers.p2p.host_runner import choose_p2p_port
 from workers.p2p.loop import main, members
 from workers.p2p.loop.outside import SiteResponse, WantedPeer
+from workers.p2p.port import choose_p2p_port
 from workers.p2p.rules.settings import HostSettings, list_announced_addresses
 
 START_S = 20.0
