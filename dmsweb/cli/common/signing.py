@@ -18,6 +18,7 @@ from capabilities.key.rules.keys import PrivateKey, Signer
 from capabilities.key.rules.wallet_accounts import is_ledger_context
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.tokens import Token, TokenList
+from dmsweb.cli.common.machine_names import fetch_machine_did
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.rights.key import load_keystore_signer
 from dmsweb.cli.rights.key_ledger import load_hardware_wallet_key
@@ -145,13 +146,12 @@ def resolve_destination(session: Session, text: str) -> Handle:
         if len(sites) > 1:
             detail = f"several known sites are called {text}: {', '.join(str(site['did']) for site in sites)}"
             raise Refusal("ambiguous_name", detail, status=409, hint="give the DID")
-        if sites:
-            return Handle.from_did(str(sites[0]["did"]))
+        return Handle.from_did(str(sites[0]["did"]) if sites else fetch_machine_did(session, text))
     if text.startswith("{"):
         return Handle.parse(json.loads(text))
     if text.startswith("did:"):
         return Handle.from_did(text)
-    return Handle.from_text(text) if "@" in text else Handle.from_peer_id(text)
+    return Handle.from_text(text)
 
 
 def _fetch_node_handle(address: str) -> Handle:

@@ -15,6 +15,7 @@ from deployments.models import Allocation, Deployment
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.progress import ERASE
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.common.signing import resolve_destination
 from dmsweb.cli.deployment.local_image import explain_local_image
 from dmsweb.cli.main import run
 from dmsweb.cli.run.start_progress import StartProgress
@@ -110,3 +111,8 @@ def test_an_earlier_site_is_not_asked_again_without_the_name(monkeypatch, capsys
     assert run(["run", "-d", "--yes", "--on", "gpu-pc", "mine"]) == 125
     assert [payload["On"] for payload in payloads] == ["gpu-pc"]
     assert "before release 0.5" in capsys.readouterr().err
+
+
+def test_a_destination_and_an_actor_may_be_a_machine(dms, machine):
+    assert resolve_destination(Session(), "gpu-pc").did == machine.identity.did
+    assert "no machine or site is called 'typo'" in dms("get events --actor typo", 1)

@@ -195,7 +195,7 @@ def test_what_cannot_work_is_refused_at_once(place: Place) -> None:
     data = place.volume("data")
     refused("same_place", place, "copy", Name="data")
     refused("not_found", place, "copy", place.bob, Name="data", As="mine")
-    assert "peers list" in refused("not_found", place, "copy", Name="data", To="nowhere")
+    assert "machines shows them" in refused("not_found", place, "copy", Name="data", To="nowhere")
     small = world.make_node(disk_bytes=MIB // 2)
     assert "offers no more than" in refused("no_room", place, "copy", Name="data", To=small.name)
     Node.objects.filter(pk=small.pk).update(draining_at=timezone.now())
