@@ -37,12 +37,11 @@ def resolve_any_site_node(text: str) -> Node:
 
     A node that has never bid gets its row from the signed record of its site. Raise Refusal if there is none.
     """
-    node = find_node(Node.known.all(), text)
-    if node and (not node.site or node.name != text):
+    if node := find_node(Node.known.all(), text):
+        if node.site:
+            MachineNames().find_place(text)  # raises if a second site has taken this name
         return node
     place = MachineNames().require_place(text)
-    if node and node.peer_id in place.peer_ids:
-        return node
     peer_id = place.peer_ids[0]
     if node := Node.known.filter(peer_id=peer_id, site__in=("", place.site)).first():
         return node
