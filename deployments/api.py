@@ -7,9 +7,11 @@ from dataclasses import asdict
 from typing import Any, ClassVar, TypedDict
 
 from django.db.models import Q, QuerySet
+from django.http import HttpResponseBase
 from django.utils.functional import cached_property
-from drf_spectacular.utils import extend_schema_field
+from drf_spectacular.utils import OpenApiParameter, extend_schema, extend_schema_field
 from rest_framework import serializers, viewsets
+from rest_framework.decorators import action
 from rest_framework.exceptions import MethodNotAllowed
 from rest_framework.request import Request
 from rest_framework.response import Response
@@ -17,6 +19,7 @@ from rest_framework.response import Response
 from capabilities.caller import detect_request_source, get_caller_identity
 from capabilities.paging import prefix_related_fields
 from capabilities.rules.refusal import Refusal
+from deployments.access.exec.services import EXEC
 from deployments.access.open.selectors import Publication, group_publications
 from deployments.entry.manifest import build_deployment_manifest
 from deployments.lifecycle.notice.last_seen import record_owner_view
@@ -24,6 +27,7 @@ from deployments.messages import PUBLIC_HELP
 from deployments.models import LIST_DEFERRED_FIELDS, Allocation, Deployment, DeploymentEvent
 from deployments.operations.change.api import UpdateSerializer
 from deployments.operations.change.selectors import UPDATE, find_active_update
+from deployments.pages.listing import derive_listed_state, load_lost_parts
 from deployments.placement.price.services import sum_hourly_price
 from deployments.placement.queue.services.queue import QueuePosition, compute_queue_positions
 from deployments.rules import states
@@ -39,14 +43,30 @@ from deployments.services.succession import find_succession_status
 from deployments.services.unconfirmed_ends import list_unreached_hosts
 from deployments.spec.formats.answers import Doubt, GivenPort, PublicPort, Reason
 from deployments.spec.formats.manifest import Manifest
+from deployments.storage.files.api import (
+    RESULTS_PARAMETERS,
+    RESULTS_RESPONSES,
+    require_final_allocation,
+    send_results,
+)
 from node.capability.rules.money import TotalDocument
 from node.machine.api import AllocationId
 from node.machine.rules.gpus import GpuDocument
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import ExportMixin, build_paginated_response, paginated_action
 from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.rest_fields import NAME_LOOKUP, STATE_HELP
+from node.pages.rules.states import get_state_label
 from node.pages.shapes import schema_from_return_type
 from node.peers.selectors.names import SiteNames
+
+ROW_ACTIONS = {
+    "get": "retrieve",
+    "head": "retrieve",
+    "put": "update",
+    "patch": "partial_update",
+    "delete": "destroy",
+}
 
 
 class Needed(TypedDict, total=False):
@@ -89,6 +109,23 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
         help_text="The machines of its allocations: node, and site_name, which is empty for this site."
     )
     ports = serializers.SerializerMethodField(help_text="The public ports of its running allocations.")
+    state = serializers.SerializerMethodField(help_text=STATE_HELP)
+
+    def get_state(self, row: Deployment) -> str:
+        """Return the word that the list of deployments shows."""
+        lost = any(
+            (row.pk, instance.node__site) in self._lost_parts
+            for instance in self._instances_by_deployment.get(row.pk, ())
+            if instance.node__site and instance.status == Allocation.Status.RUNNING
+        )
+        return get_state_label(
+            derive_listed_state(row, queued=self._find_queue_position(row) is not None, lost=lost)
+        )
+
+    @cached_property
+    def _lost_parts(self) -> set[tuple[str, str]]:
+        """Those of the whole page. Only a page with work on other sites reads them."""
+        return load_lost_parts(list(self._instances_by_deployment))
 
     @schema_from_return_type
     def get_machines(self, row: Deployment) -> list[Machine]:
@@ -190,6 +227,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             "version",
             "desired",
             "status",
+            "state",
             "outcome",
             "reason",
             "needed",
@@ -302,7 +340,11 @@ class EventSerializer(serializers.ModelSerializer[DeploymentEvent]):
 class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
     """Deployments: ensembles that were submitted, by you or by those who share them with you."""
 
-    capability: ClassVar = {"events": "/dms/node/deployment/info", "": "/dms/node/deployment/list"}
+    capability: ClassVar = {
+        "events": "/dms/node/deployment/info",
+        "results": EXEC,
+        "": "/dms/node/deployment/list",
+    }
     verbs: ClassVar = {
         "create": BehaviorAction("/dms/node/deployment/new"),
         "stop": BehaviorAction("/dms/node/deployment/shutdown"),
@@ -322,8 +364,8 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
     addressed = ("id",)
     serializer_class = DeploymentSerializer
     queryset = Deployment.objects.none()
-    # An id, a name or `owner/name`. A last part `events` is the action, so that name needs `events/?owner=`.
-    lookup_value_regex = "[^/]+(?:/[^/]+)*"
+    # A last part `events` is the action, so that name needs `events/?owner=`.
+    lookup_value_regex = NAME_LOOKUP
     filterset_fields: ClassVar = {
         "status": ["exact", "in"],
         "outcome": ["exact", "in"],
@@ -380,26 +422,48 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
     def http_method_not_allowed(self, request: Any, *args: Any, **kwargs: Any) -> Response:
         """Take `OWNER/stop` for a deployment called like an action, if there is one: actions have only POST."""
         name = self.action_map.get("post")
-        action_by_method = {
-            "GET": "retrieve",
-            "HEAD": "retrieve",
-            "PUT": "update",
-            "PATCH": "partial_update",
-            "DELETE": "destroy",
-        }
-        if self.detail and name and request.method in action_by_method:
+        if self.detail and name and request.method.lower() in ROW_ACTIONS:
             self.kwargs["pk"] = f"{super().key}/{name}"
             if self._exists():
-                self.action = action_by_method[request.method]
+                self.action = ROW_ACTIONS[request.method.lower()]
                 self.check_permissions(request)
                 response: Response = getattr(self, self.action)(request)
                 return response
         raise MethodNotAllowed(request.method)
 
+    def check_permissions(self, request: Request) -> None:
+        """Take `OWNER/results` for a deployment of that name if there is one, as releases before 0.5 did."""
+        if self.action_map.get("get") == "results" and request.user.is_authenticated:
+            key = self.kwargs["pk"]
+            self.kwargs["pk"] = f"{key}/results"
+            if "\0" not in self.key and self._exists():
+                self.action_map = ROW_ACTIONS
+                self.action = ROW_ACTIONS.get(str(request.method).lower(), self.action)
+                for method, name in ROW_ACTIONS.items():
+                    setattr(self, method, getattr(self, name))
+            else:
+                self.kwargs["pk"] = key
+        super().check_permissions(request)
+
     def _exists(self) -> bool:
         with suppress(Refusal):
             return bool(self.get_object())
         return False
+
+    @extend_schema(
+        parameters=[
+            OpenApiParameter("allocation", str, description="Its name; needed if several have results."),
+            *RESULTS_PARAMETERS,
+        ],
+        responses=RESULTS_RESPONSES,
+    )
+    @action(detail=True, filterset_fields=(), search_fields=())
+    def results(self, request: Request, pk: str = "") -> HttpResponseBase:
+        """Download the results as a tar archive. Until they are there, the answer is 503 with Retry-After."""
+        deployment = deployment_get(get_caller_identity(request), self.key, to=EXEC)
+        return send_results(
+            request, require_final_allocation(deployment, request.query_params.get("allocation", ""))
+        )
 
     @paginated_action(EventSerializer)
     def events(self, request: Request, pk: str = "") -> Response:

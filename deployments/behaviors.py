@@ -54,8 +54,8 @@ from deployments.services.unconfirmed_ends import list_unreached_hosts
 from deployments.spec.ensemble.graph import list_intermediate_tasks
 from deployments.spec.formats.answers import PublicPort
 from deployments.submission import gate
+from deployments.submission.compose_file import parse_ensemble_or_compose
 from deployments.submission.services import list_submission_warnings, submit_deployment
-from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.phrases import ConditionalPhrase
@@ -82,7 +82,7 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
     if deadline_s is None and call.expires_at is not None and call.source == "peer":
         # The original has no member for the deadline: it uses the message's expiry.
         deadline_s = (call.expires_at - call.now).total_seconds()
-    submitted = parse_submitted_file(request.ensemble, strict=request.strict, on=request.on)
+    submitted = parse_ensemble_or_compose(call.invoker, request, request.name, strict=request.strict)
     machines = Machines.from_request(request.machines, call.source)
     team = require_permitted_team(call.invoker, request.team, call.path) if request.team else None
     work = gate.AdmissionRequest(

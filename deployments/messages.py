@@ -29,6 +29,7 @@ PULL_HELP = "Ask the registries for the images that the tags name now, and run t
 AGREED_HELP = "Deploy it also if it costs more than the amount above which you want to be asked."
 AFTER_HELP = "It holds no room until these have ended, and then waits in the queue."
 MACHINES_HELP = "Whose machines it may use: this site's `own`, also those of `accepted` sites, or `any`."
+UPLOAD_HELP = "For a compose file: the id of the upload with its project folder."
 ON_HELP = "Run only on this machine or site: a name from the list of machines, a peer id or a DID."
 CONSENT_HELP = (
     "Sites that have a place for it once its owner accepts them: site (DID), name, machines, price."
@@ -58,7 +59,7 @@ class NewDeploymentRequest(Message):
     """An ensemble, as YAML text or as a parsed document, and how to deploy it."""
 
     ensemble: str | dict[str, Any] = Field(
-        alias="Ensemble", description="The ensemble: YAML or JSON text, or an object."
+        alias="Ensemble", description="The ensemble or compose file: YAML or JSON text, or an object."
     )
     deadline_s: float | None = Field(
         None,
@@ -102,6 +103,7 @@ class NewDeploymentRequest(Message):
     pull: bool = Field(False, alias="Pull", description=PULL_HELP)
     machines: Machines | None = Field(None, alias="Machines", description=f"{MACHINES_HELP} Default: any.")
     on: str = Field("", alias="On", max_length=200, description=ON_HELP)
+    upload: str | None = Field(None, alias="Upload", max_length=64, description=UPLOAD_HELP)
     agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
     after: list[After] = Field(
         default_factory=list, alias="After", max_length=AFTER_MAX, description=AFTER_HELP

@@ -26,7 +26,7 @@ from dmsweb.api.bandwidth import BandwidthProbeMiddleware  # noqa: E402
 from dmsweb.api.limits import BodyLength, BodyLimit, Scope  # noqa: E402
 from dmsweb.api.request_head import RequestHead  # noqa: E402
 from dmsweb.api.streams import StreamDisconnectMiddleware  # noqa: E402
-from dmsweb.api.uploads import ChunkUploadMiddleware  # noqa: E402
+from dmsweb.api.uploads import UploadMiddleware  # noqa: E402
 from dmsweb.origins import SameOriginMiddleware  # noqa: E402
 from dmsweb.proxy.middleware import ServiceProxyMiddleware  # noqa: E402
 from dmsweb.request_threads import ConcurrencyLimitMiddleware, ThreadReuseMiddleware, run_in_request_thread  # noqa: E402
@@ -48,7 +48,7 @@ threads = ThreadReuseMiddleware(StreamDisconnectMiddleware(django_application))
 http = BodyLength(ConcurrencyLimitMiddleware(threads) if connection.vendor == "postgresql" else threads)
 site = ProtocolTypeRouter(
     {
-        "http": ChunkUploadMiddleware(
+        "http": UploadMiddleware(
             BodyLimit(
                 BandwidthProbeMiddleware(
                     PasswordGate(

@@ -348,6 +348,7 @@ SPECTACULAR_SETTINGS = {
         "dmsweb.api.answers.shapes.add_results",
         "dmsweb.api.answers.shapes.add_shapes",
         "dmsweb.api.misnamed.keep_misnamed",
+        "dmsweb.api.schema.make_titles_unique",
     ],
     "SCHEMA_PATH_PREFIX": "/api/v1",
 }

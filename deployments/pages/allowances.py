@@ -11,13 +11,13 @@ from django.http import HttpRequest
 from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal, not_found
-from deployments.pages.editor import translate_if_compose
 from deployments.placement.bids.services.rounds import list_local_nodes
 from deployments.rules.confinement import list_missing_allowances
 from deployments.rules.reasons import ReasonLine
 from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
+from deployments.submission.compose_file import translate_if_compose
 from node.actors import invocation
 from node.allowance.rules import describe_allowance
 from node.allowance.services import load_allowance_names

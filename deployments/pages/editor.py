@@ -3,33 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 
-from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
-from deployments.rules.names import NAME_MAX
 from deployments.spec.ensemble import parse_ensemble
-from deployments.spec.translate import Translation, find_compose_service_names, translate_compose
-from node.machine.services.ports import compute_lowest_public_port
-
-
-def build_site_numbers() -> Numbers:
-    """Return the numbers for a translation, with the ports that this site offers."""
-    return replace(NUMBERS, port_own_from=compute_lowest_public_port())
-
-
-def translate_if_compose(source: str, project: str = "") -> Translation | None:
-    """Translate the text if it is a compose file; None for other text.
-
-    The text has no folder to name the project, so by default its services do. Without a project, the volume `data` of
-    one application would also be that of another.
-    """
-    services = find_compose_service_names(source)
-    if services is None:
-        return None
-    return translate_compose(
-        source, project=project or "-".join(services)[:NAME_MAX], numbers=build_site_numbers()
-    )
+from deployments.submission.compose_file import translate_if_compose
 
 
 def convert_to_ensemble_text(source: str, project: str = "") -> str:

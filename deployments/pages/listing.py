@@ -89,10 +89,14 @@ class DeploymentRow:
     groups: frozenset[str] = frozenset()
 
     @property
+    def shown(self) -> str:
+        """The stored name of the state that people see."""
+        return derive_listed_state(self.deployment, queued=bool(self.queue), lost=bool(self.lost))
+
+    @property
     def detail(self) -> str:
         """The progress beside the state while its allocations start."""
-        status = self.deployment.status
-        if status == Deployment.Status.PROVISIONING and self.allocations > 1:
+        if self.shown == Deployment.Status.PROVISIONING and self.allocations > 1:
             return f"{self.running} of {self.allocations}"
         return ""
 
@@ -153,6 +157,20 @@ class DeploymentListing:
         return sum(self.totals.values())
 
 
+def derive_listed_state(deployment: Deployment, *, queued: bool, lost: bool) -> str:
+    """Return the state of a deployment in a list. `lost`: a site that runs a part of it does not answer."""
+    if queued or deployment.waits_for_machine:
+        return QUEUED
+    return "site lost" if lost and deployment.launched else deployment.shown
+
+
+def load_lost_parts(keys: Iterable[str]) -> set[tuple[str, str]]:
+    """Return the deployment and the site of each lost part of these deployments."""
+    return set(
+        Part.objects.filter(deployment__in=keys).exclude(lost_at=None).values_list("deployment_id", "site")
+    )
+
+
 def get_origin_choices(identity: Identity) -> Mapping[str, str]:
     """Return the choices of the filter by site. Only people who see all deployments see jobs of other sites."""
     return ORIGINS if can_see_all_deployments(identity) else {}
@@ -174,9 +192,7 @@ def build_deployment_rows(deployments: list[Deployment]) -> list[DeploymentRow]:
         .values("deployment_id", "ensemble_node", "node__name", "node__site", "status")
         .annotate(count=Count("pk"))
     )
-    lost_parts = set(
-        Part.objects.filter(deployment__in=keys).exclude(lost_at=None).values_list("deployment_id", "site")
-    )
+    lost_parts = load_lost_parts(keys)
     for line in grouped:
         if line["status"] == "running" and (line["deployment_id"], line["node__site"]) in lost_parts:
             line["status"] = "lost"

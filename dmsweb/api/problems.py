@@ -32,13 +32,19 @@ def handle(error: Exception, context: dict[str, object]) -> Response:
     """Turn any exception of a REST view into a problem document, and log unexpected ones."""
     refusal = convert_to_refusal(error)
     headers = {}
-    wait = getattr(error, "wait", None)
+    wait = getattr(error, "wait", None) or refusal.members.get("retry_after_s")
     if wait or refusal.status == HTTPStatus.TOO_MANY_REQUESTS:
         headers["Retry-After"] = str(int(wait or 1))
     if header := getattr(error, "auth_header", None):
         headers["WWW-Authenticate"] = header
     set_rollback()
-    return Response(refusal.to_problem(), status=refusal.status, headers=headers, content_type=CONTENT_TYPE)
+    response = Response(
+        refusal.to_problem(), status=refusal.status, headers=headers, content_type=CONTENT_TYPE
+    )
+    if "retry_after_s" in refusal.members:
+        # Django would log an error for each poll of a caller who only waits.
+        vars(response)["_has_been_logged"] = True
+    return response
 
 
 def convert_to_refusal(error: Exception) -> Refusal:

@@ -9,6 +9,7 @@ from drf_spectacular.openapi import AutoSchema
 from pydantic.json_schema import models_json_schema
 
 from capabilities.rules.refusal import ReasonDocument
+from dmsweb.api import uploads
 from dmsweb.api.answers.shapes import RESULT_OF, SCHEMAS
 from dmsweb.api.problems import CONTENT_TYPE
 from dmsweb.api.topics import TOPICS, get_api_topic
@@ -29,6 +30,10 @@ PROBLEM: dict[str, Any] = {
         "status": {"type": "integer"},
         "detail": {"type": "string"},
         "hint": {"type": "string"},
+        "retry_after_s": {
+            "type": "integer",
+            "description": "When to ask again, as in the header Retry-After.",
+        },
         "errors": {"type": "array", "items": build_annotation_schema(ReasonDocument)},
     },
 }
@@ -53,6 +58,7 @@ REFUSED = {
 REFERENCE = f"{SCHEMAS}{{model}}"
 RESULT = {"description": "The response of the behavior, with names in snake_case."}
 LOCATION = {"Location": {"description": "The address of the row.", "schema": {"type": "string"}}}
+SECURITY: list[dict[str, list[str]]] = [{"bearerToken": []}, {"cookieAuth": []}]
 PLURALS = {"audit": "audit entries", "outgoing": "outgoing messages", "tokens": "your API tokens"}
 
 
@@ -118,6 +124,7 @@ class Operations(AutoSchema):
         body = self.view.body(self._action).model_json_schema(ref_template=REFERENCE)
         # The behavior's own request brings the same definitions into the document.
         body.pop("$defs", None)
+        del body["title"]  # several verbs may share a behavior
         if self._action == "destroy":
             properties = body["properties"].items()
             operation["parameters"] += [
@@ -168,6 +175,7 @@ def add_behaviors(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
         if entry.path in WATCHES:
             schemas[response["$ref"].rpartition("/")[2]]["properties"][impact.FIELD] = AFFECTED_WORK
         paths[f"{PREFIX}{entry.path}"] = {"post": _build_operation(entry, request, response)}
+    paths[uploads.ARCHIVE_PATH] = {"post": _build_upload_operation()}
     result["tags"] = [{"name": topic.name, "description": topic.description} for topic in TOPICS]
     return result
 
@@ -180,9 +188,33 @@ def _build_operation(entry: Behavior, request: Any, response: Any) -> dict[str, 
         "description": f"{entry.doc}\n\nNeeds the capability `{entry.path}`.",
         "tags": [get_api_topic(entry.path).name],
         "requestBody": {"content": {JSON: {"schema": request}}},
-        "security": [{"bearerToken": []}, {"cookieAuth": []}],
+        "security": SECURITY,
         "responses": {
             "200": {"description": "Done.", "content": {JSON: {"schema": response}}},
             "default": REFUSED,
         },
     }
+
+
+def _build_upload_operation() -> dict[str, object]:
+    """Describe the upload of an archive, which a middleware answers instead of a view."""
+    archive = {"schema": {"type": "string", "format": "binary"}}
+    stored = {"schema": build_annotation_schema(uploads.Upload)}
+    return {
+        "operationId": "uploads_create",
+        "summary": "Upload a folder as a tar archive",
+        "description": "The archive may be gzipped. The `id` of the answer is the `upload` of a compose file, or a "
+        f"`bundle` in an ensemble.\n\nNeeds the capabilities `{uploads.ADD}` and `{uploads.COMPLETE}`.",
+        "tags": [get_api_topic("uploads").name],
+        "requestBody": {"required": True, "content": {"application/octet-stream": archive}},
+        "security": SECURITY,
+        "responses": {"201": {"description": "Stored.", "content": {JSON: stored}}, "default": REFUSED},
+    }
+
+
+def make_titles_unique(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
+    """Derive each title from the schema's unique name. Generators name their classes by titles, and drop namesakes."""
+    for name, schema in result["components"]["schemas"].items():
+        if "title" in schema:
+            schema["title"] = "".join(word[:1].upper() + word[1:] for word in re.split(r"[-_]+", name))
+    return result

@@ -18,7 +18,7 @@ TOPICS = (
     Topic(
         "Deployments",
         "Deploy ensembles, follow them, share them, stop them and start them again.",
-        "deployments versions events dms/node/deployment dms/node/template",
+        "deployments arrays schedules versions events dms/node/deployment dms/node/template",
     ),
     Topic(
         "Allocations",
@@ -33,7 +33,7 @@ TOPICS = (
     Topic(
         "Volumes",
         "Folders that outlive the allocations that mount them.",
-        "volumes transfers dms/node/volume",
+        "volumes datasets transfers dms/node/volume",
     ),
     Topic(
         "Secrets",
@@ -43,12 +43,12 @@ TOPICS = (
     Topic(
         "Images and uploads",
         "Container images on the nodes, and files that travel with deployments.",
-        "images dms/node/image dms/node/deployment/files",
+        "images uploads dms/node/image dms/node/deployment/files",
     ),
     Topic(
         "Nodes",
-        "The machines of this site: what they offer, allow and have reserved.",
-        "nodes node-events reservations ports dms/node dms/allowance dms/firewall",
+        "The machines of this site and its pool: what they offer, allow and have reserved.",
+        "nodes machines node-events reservations ports dms/node dms/allowance dms/firewall",
     ),
     Topic(
         "Bids, queue and quotas",

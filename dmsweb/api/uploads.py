@@ -1,4 +1,4 @@
-"""The endpoint for chunks of files, which stores them while they arrive.
+"""The endpoints for chunks of files and for tar archives, which store them while they arrive.
 
 Django would first store the whole body, and then copy it several times. That takes more time than everything else. The
 behavior decides who may upload: it is invoked without any chunks before the first one is read.
@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+import threading
 from collections import deque
-from collections.abc import AsyncIterator, MutableMapping
+from collections.abc import AsyncIterator, Iterator, MutableMapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypedDict
 
 from django.contrib.auth.middleware import AuthenticationMiddleware
 from django.contrib.sessions.middleware import SessionMiddleware
@@ -41,9 +42,13 @@ from dmsweb.api.parsing import FileParts
 from dmsweb.sockets.access import UserAccess, get_request_access
 from dmsweb.sockets.watch import AccessEndedError, build_access_recheck, cancel_when_access_ends
 from node.actors.invocation import invoke
+from workers.storage.files.store import BundleStore
+from workers.storage.files.tar_upload import TarUpload
 
 ADD = "/dms/node/deployment/files/add"
 PATH = f"/api/v1{ADD}"
+COMPLETE = "/dms/node/deployment/files/complete"
+ARCHIVE_PATH = "/api/v1/uploads/"
 CONTENT_TYPE = b"application/octet-stream"
 THREADS = 8
 # So much of a request goes to a thread at once. To wake one for each chunk costs as much as storing the chunk.
@@ -51,19 +56,34 @@ BATCH_BYTES = 8 * BUNDLE_CHUNK_BYTES
 UPLOADS = SharedSupply("uploads", "uploads_at_once", "too_many_uploads", "try again when one has ended")
 
 
-class ChunkUploadMiddleware:
-    """ASGI middleware that takes the chunks in a body of `CONTENT_TYPE`, and passes on all other requests."""
+class Upload(TypedDict):
+    """An uploaded folder. `id` is its digest; `left_out` names the first entries that could not be stored."""
+
+    id: str
+    entries: int
+    size_bytes: int
+    left_out: list[str]
+
+
+class AnyContentType(FileParts):
+    """The CSRF check parses the body, which it gets empty. Without a parser for its type it would answer 415."""
+
+    media_type = "*/*"
+
+
+class UploadMiddleware:
+    """ASGI middleware that takes archives and the chunks in a body of `CONTENT_TYPE`, and passes on the rest."""
 
     def __init__(self, application: Application) -> None:
         self._application = application
         self._threads = ThreadPoolExecutor(THREADS, "uploads")
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Store the chunks of a body, and answer with their names."""
-        if scope["type"] != "http" or scope["path"] != PATH or scope["method"] != "POST":
-            await self._application(scope, receive, send)
-            return
-        if dict(scope["headers"]).get(b"content-type") != CONTENT_TYPE:
+        """Store the content of a body, and answer with its digests."""
+        path = scope["path"] if scope["type"] == "http" and scope["method"] == "POST" else ""
+        # Any content type will do for an archive: curl sends none, or that of a form.
+        is_archive = ARCHIVE_PATH in (path, f"{path}/")
+        if not is_archive and (path != PATH or dict(scope["headers"]).get(b"content-type") != CONTENT_TYPE):
             await self._application(scope, receive, send)
             return
         loop = asyncio.get_running_loop()
@@ -77,14 +97,13 @@ class ChunkUploadMiddleware:
             return message
 
         try:
-            access, store = await loop.run_in_executor(self._threads, _authorize_upload, scope)
-            names: list[str] = []
+            access, store = await loop.run_in_executor(self._threads, _authorize_upload, scope, is_archive)
+            store_body = _store_archive_body if is_archive else self._store_chunk_body
             with await UPLOADS.ahold_slot((access.identity.pk,)):
                 async with cancel_when_access_ends(
                     build_access_recheck(access, partial(find_capability_refusal, path=ADD)), [access.user]
                 ):
-                    async for batch in _batch_chunks(read_upload_chunks(receive_counted)):
-                        names += await loop.run_in_executor(self._threads, _store_chunks, store, batch)
+                    document = await store_body(store, receive_counted)
         except Exception as error:  # noqa: BLE001 - `of` logs unexpected errors
             refusal = problems.convert_to_refusal(error)
             with suppress(BodyRefusedError):
@@ -97,7 +116,53 @@ class ChunkUploadMiddleware:
                     await read_with_timeout(receive_counted(), NUMBERS.request_body_timeout_s)
             await _send_json(send, refusal.status, refusal.to_problem(), b"application/problem+json")
             return
-        await _send_json(send, 200, {"Parts": names}, b"application/json")
+        await _send_json(send, 201 if is_archive else 200, document, b"application/json")
+
+    async def _store_chunk_body(self, store: FileStore, receive: Receive) -> object:
+        names: list[str] = []
+        async for batch in _batch_chunks(read_upload_chunks(receive)):
+            names += await asyncio.get_running_loop().run_in_executor(
+                self._threads, _store_chunks, store, batch
+            )
+        return {"Parts": names}
+
+
+async def _store_archive_body(store: FileStore, receive: Receive) -> Upload:
+    """Unpack the body in a thread of its own, which asks for each block when it needs it."""
+    loop, cancelled = asyncio.get_running_loop(), threading.Event()
+
+    def read_body() -> Iterator[bytes]:
+        more = True
+        while more:
+            block, more = asyncio.run_coroutine_threadsafe(_receive_block(receive), loop).result()
+            if cancelled.is_set():
+                raise Refusal("connection_lost", "the request has ended")
+            yield block
+
+    thread = ThreadPoolExecutor(1, "archive")
+    try:
+        return await loop.run_in_executor(thread, _store_archive, store, read_body())
+    finally:
+        cancelled.set()
+        thread.shutdown(wait=False)
+
+
+def _store_archive(store: FileStore, body: Iterator[bytes]) -> Upload:
+    assert isinstance(store, BundleStore)
+    upload = TarUpload(store)
+    try:
+        bundle = upload.store_archive(body)
+    finally:
+        close_database_connection()
+    return Upload(id=bundle.digest, entries=bundle.entries, size_bytes=bundle.size, left_out=upload.left_out)
+
+
+async def _receive_block(receive: Receive) -> tuple[bytes, bool]:
+    """Return the next bytes of a body, and whether more follow."""
+    message = await read_with_timeout(receive(), NUMBERS.request_body_timeout_s)
+    if message["type"] == "http.disconnect":
+        raise Refusal("connection_lost", "the caller has left")
+    return message.get("body", b""), bool(message.get("more_body"))
 
 
 async def read_upload_chunks(receive: Receive) -> AsyncIterator[bytes]:
@@ -105,11 +170,7 @@ async def read_upload_chunks(receive: Receive) -> AsyncIterator[bytes]:
     buffer: deque[memoryview] = deque()
     seen, buffered_bytes, size, more = 0, 0, -1, True
     while more:
-        message = await read_with_timeout(receive(), NUMBERS.request_body_timeout_s)
-        if message["type"] == "http.disconnect":
-            raise Refusal("connection_lost", "the caller has left")
-        more = bool(message.get("more_body"))
-        data = message.get("body", b"")
+        data, more = await _receive_block(receive)
         buffer.append(memoryview(data))
         buffered_bytes += len(data)
         seen += len(data)
@@ -156,14 +217,14 @@ def _take_bytes(buffer: deque[memoryview], size: int) -> bytes:
     return b"".join(pieces)
 
 
-def _authorize_upload(scope: Scope) -> tuple[UserAccess, FileStore]:
+def _authorize_upload(scope: Scope, is_archive: bool) -> tuple[UserAccess, FileStore]:
     """Return the caller's access and store; raise the refusal of the behavior if there is one."""
     try:
         plain = ASGIRequest(scope, io.BytesIO())
         SessionMiddleware(lambda _: HttpResponse()).process_request(plain)
         AuthenticationMiddleware(lambda _: HttpResponse()).process_request(plain)
         request = Request(
-            plain, parsers=[FileParts()], authenticators=[BearerToken(), SessionAuthentication()]
+            plain, parsers=[AnyContentType()], authenticators=[BearerToken(), SessionAuthentication()]
         )
         if not request.user.is_authenticated:
             raise NotAuthenticated
@@ -175,6 +236,8 @@ def _authorize_upload(scope: Scope) -> tuple[UserAccess, FileStore]:
             source=detect_request_source(request),
             remote_addr=get_caller_address(request),
         )
+        if is_archive and (refusal := find_capability_refusal(identity, path=COMPLETE)):
+            raise refusal
         return get_request_access(request), get_upload_store(identity)
     finally:
         close_database_connection()

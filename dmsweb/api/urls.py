@@ -10,9 +10,12 @@ from deployments.access.exec.api import ExecSessionViewSet
 from deployments.api import DeploymentViewSet, EventViewSet
 from deployments.entry.api.allocations import AllocationViewSet, TombstoneViewSet
 from deployments.entry.api.volumes import VolumeViewSet
+from deployments.operations.array.api import ArrayViewSet
 from deployments.operations.change.api import VersionViewSet
+from deployments.operations.schedule.api import ScheduleViewSet
 from deployments.placement.bids.api import BidRequestViewSet, BidViewSet
 from deployments.remote.api import JobViewSet, PartViewSet
+from deployments.storage.dataset.api import DatasetViewSet
 from deployments.storage.image.api import ImageViewSet
 from deployments.storage.secret.api import SecretViewSet
 from deployments.storage.transfer.api import TransferViewSet
@@ -20,6 +23,7 @@ from dmsweb.accounts.api import PersonViewSet
 from dmsweb.accounts.device.api import LoginBeginView, LoginClaimView
 from dmsweb.api.actor import BroadcastView, HandleView, InvokeView, SendView
 from dmsweb.api.behaviors import BehaviorView, CatalogueView, RootView
+from dmsweb.api.machines import MachineViewSet
 from dmsweb.api.me import ApiTokenViewSet, AuditViewSet, GrantViewSet, MeView
 from dmsweb.api.problems import not_found_view
 from dmsweb.pages.api_reference import DocsView, StoredDocument
@@ -48,6 +52,8 @@ router = Router()
 router.trailing_slash = "/?"
 router.register("deployments", DeploymentViewSet)
 router.register("allocations", AllocationViewSet)
+router.register("arrays", ArrayViewSet)
+router.register("schedules", ScheduleViewSet)
 router.register("versions", VersionViewSet)
 router.register("events", EventViewSet)
 router.register("bid-requests", BidRequestViewSet)
@@ -57,8 +63,10 @@ router.register("jobs", JobViewSet)
 router.register("tombstones", TombstoneViewSet)
 router.register("exec-sessions", ExecSessionViewSet)
 router.register("nodes", NodeViewSet)
+router.register("machines", MachineViewSet, "machine")
 router.register("transfers", TransferViewSet)
 router.register("volumes", VolumeViewSet)
+router.register("datasets", DatasetViewSet, "dataset")
 router.register("images", ImageViewSet)
 router.register("secrets", SecretViewSet)
 router.register("node-events", NodeEventViewSet)

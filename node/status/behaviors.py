@@ -125,7 +125,7 @@ class NodeConfig(TypedDict):
     advertise: list[str]
 
 
-class NodePlace(TypedDict, total=False):
+class StatusLocation(TypedDict, total=False):
     """The place of a node, and how it is known."""
 
     continent: str
@@ -143,7 +143,7 @@ class NodeStatus(TypedDict):
     onboarded: bool
     resources: dict[str, ResourcesDocument]
     config: NodeConfig
-    location: NodePlace
+    location: StatusLocation
     errors: list[str]
 
 
@@ -206,7 +206,7 @@ def _build_node_status(node: Node, local: Node) -> NodeStatus:
         "onboarded": onboarded,
         "resources": resources,
         "config": {"name": node.name, "version": get_release_version(), "advertise": addresses},
-        "location": cast("NodePlace", place_of(node)) | {"located": describe_location_source(node)},
+        "location": cast("StatusLocation", place_of(node)) | {"located": describe_location_source(node)},
         "errors": errors,
     }
 

@@ -63,6 +63,7 @@ GROUPS = {
     ),
     "proxies": PackageGroup({"nginx": "nginx", "caddy": "caddy"}),
     "registry": PackageGroup({"docker-registry": "docker-registry"}),
+    "rest": PackageGroup({"bsdtar": "libarchive-tools", "jq": "jq"}),
     "ssh": PackageGroup(
         {
             "dropbear": "dropbear-bin",

@@ -289,6 +289,8 @@ CHECKS: dict[str, Callable[[], str]] = {
     "zstd": _program("zstd", package="zstd"),
     "ssh": _program("ssh", package="openssh-client"),
     "sshd": _file("/usr/sbin/sshd", package="openssh-server"),
+    "bsdtar": _program("bsdtar", package="libarchive-tools"),
+    "jq": _program("jq", package="jq"),
     "rsync": _program("rsync", package="rsync"),
     "sshfs": _program("sshfs", package="sshfs"),
     "root": _root,

@@ -92,7 +92,9 @@ class FilesMixin:
         )
 
     @extend_schema(
-        parameters=[PATH], request=OpenApiTypes.BINARY, responses={200: build_annotation_schema(Written)}
+        parameters=[PATH],
+        request={"application/octet-stream": OpenApiTypes.BINARY},
+        responses={200: build_annotation_schema(Written)},
     )
     @files.mapping.put
     def file_write(self, request: Request, pk: str = "") -> Response:

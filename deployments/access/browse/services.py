@@ -79,6 +79,9 @@ class FileBrowser:
             terminal = self._open_terminal(ExecCommand(argv=argv, files=operation))
         except Refusal as refusal:
             close_exec_session(session, exit_code=None, reason=refusal.code)
+            results = WORKER_INTERFACES.results
+            if self.allocation and results and results.awaited(self.allocation):
+                refusal.members["retry_after_s"] = 1
             raise
         chunks = _stream_output(terminal, session)
         terminal.write(data)

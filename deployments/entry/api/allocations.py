@@ -42,7 +42,7 @@ from deployments.selectors import (
     tombstones_visible_to,
 )
 from deployments.spec.formats.answers import GivenPort
-from deployments.storage.files.views import build_results_response
+from deployments.storage.files.api import RESULTS_PARAMETERS, RESULTS_RESPONSES, send_results
 from node.machine.services.kept_containers import build_kept_size_expression
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import build_paginated_response, paginated_action
@@ -328,27 +328,13 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
         allocation = self.get_object()
         return build_log_response(allocation, get_caller_identity(request), request.query_params)
 
-    @extend_schema(
-        parameters=[
-            OpenApiParameter(
-                "file", str, description="Only this file or folder; its last name is in the archive."
-            ),
-            OpenApiParameter(
-                "offset", int, description="Without a file: leave out so many bytes, to continue a download."
-            ),
-        ],
-        responses={(200, "application/x-tar"): OpenApiTypes.BINARY},
-    )
+    @extend_schema(parameters=RESULTS_PARAMETERS, responses=RESULTS_RESPONSES)
     @action(detail=True, filterset_fields=(), search_fields=())
     def results(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Download the results of an ended allocation: a tar archive with the paths that its ensemble names."""
         allocation = self.get_object()
         require_deployment_access(get_caller_identity(request), allocation.deployment, EXEC)
-        offset = request.query_params.get("offset", "0")
-        place = request.query_params.get("file", "")
-        return build_results_response(
-            allocation, get_caller_identity(request), place, int(offset[:19]) if offset.isdecimal() else 0
-        )
+        return send_results(request, allocation)
 
     @paginated_action(AttemptSerializer)
     def attempts(self, request: Request, pk: str = "") -> Response:

@@ -13,7 +13,7 @@ from deployments.placement.plan.services import plan_placement
 from deployments.spec.formats.answers import Doubt, NamedVolume, Reason
 from deployments.storage.secret.services import require_secrets
 from deployments.storage.volume.descriptions import describe_volumes
-from deployments.submission.submitted_file import parse_submitted_file
+from deployments.submission.compose_file import parse_ensemble_or_compose
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
@@ -63,7 +63,7 @@ class PlanResponse(Message):
 def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
     """Plan a deployment without submitting it: return the engine's actions, and its place or why it has none."""
     usage = usage_of(call.node)
-    submitted_file = parse_submitted_file(request.ensemble, strict=request.strict, on=request.on)
+    submitted_file = parse_ensemble_or_compose(call.invoker, request, request.name, strict=request.strict)
     require_secrets(call.invoker, submitted_file.parsed.require_ensemble())
     placement_plan = plan_placement(
         owner=call.invoker,

@@ -28,6 +28,7 @@ from deployments.placement.consent.rules import Machines
 from deployments.rules.states import ArrayState, TaskState
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.submission import gate
+from deployments.submission.compose_file import parse_ensemble_or_compose
 from deployments.submission.submitted_file import SubmittedFile, apply_max_runtime, parse_submitted_file
 from node.actors.registry import Call, behavior
 from node.machine.rules.instances import to_public_allocation_id
@@ -49,7 +50,7 @@ def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayRe
     """
     _require_deploy_right(call)
     tasks = ArrayTaskSet.parse(request.indices, request.lines, request.grid)
-    submitted = parse_submitted_file(request.ensemble, on=request.on)
+    submitted = parse_ensemble_or_compose(call.invoker, request, request.name)
     machines = Machines.from_request(request.machines, call.source)
     team = require_permitted_team(call.invoker, request.team, NEW) if request.team else None
     task = gate.AdmissionRequest(
@@ -191,7 +192,7 @@ def array_info(call: Call, request: messages.ArrayInfoRequest) -> messages.Array
     return messages.ArrayInfoResponse(
         array=_serialize_array(array),
         results={spec.name: list(spec.results) for spec in specs},
-        tasks=_serialize_tasks(list(rows[: request.limit]), ParameterGrid(array.grid)),
+        tasks=serialize_tasks(list(rows[: request.limit]), ParameterGrid(array.grid)),
     )
 
 
@@ -215,7 +216,8 @@ def _serialize_array(array: Array) -> messages.ArrayView:
     )
 
 
-def _serialize_tasks(tasks: Sequence[ArrayTask], grid: ParameterGrid) -> list[messages.TaskView]:
+def serialize_tasks(tasks: Sequence[ArrayTask], grid: ParameterGrid) -> list[messages.TaskView]:
+    """Return tasks with their allocations and machines, in one query."""
     placed = defaultdict[str | None, dict[str, str]](dict)
     rows = Allocation.objects.filter(deployment__in=[task.deployment_id for task in tasks], current=True)
     for deployment, key, machine in rows.order_by("pk").values_list("deployment", "pk", "node__name"):

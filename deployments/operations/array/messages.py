@@ -9,7 +9,7 @@ from pydantic import Field
 
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.chain.rules import AFTER_MAX
-from deployments.messages import AFTER_HELP, AGREED_HELP, MACHINES_HELP, ON_HELP, After
+from deployments.messages import AFTER_HELP, AGREED_HELP, MACHINES_HELP, ON_HELP, UPLOAD_HELP, After
 from deployments.placement.consent.rules import Machines
 from deployments.placement.quota.rules import RUNTIME_MAX_S
 from deployments.rules.states import ArrayState, TaskState
@@ -24,7 +24,7 @@ class NewArrayRequest(Message):
     """An ensemble of tasks, and the indices or lines for which it runs."""
 
     ensemble: str | dict[str, Any] = Field(
-        alias="Ensemble", description="The ensemble: YAML or JSON text, or an object."
+        alias="Ensemble", description="The ensemble or compose file: YAML or JSON text, or an object."
     )
     indices: str = Field(
         "",
@@ -65,6 +65,7 @@ class NewArrayRequest(Message):
     team: str = Field("", alias="Team", max_length=130, description="ORGANISATION/TEAM that sees it, too.")
     machines: Machines | None = Field(None, alias="Machines", description=f"{MACHINES_HELP} Default: any.")
     on: str = Field("", alias="On", max_length=200, description=ON_HELP)
+    upload: str | None = Field(None, alias="Upload", max_length=64, description=UPLOAD_HELP)
     agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
 
 

@@ -42,7 +42,8 @@ from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
 from deployments.storage.secret.services import require_secrets
 from deployments.storage.volume.descriptions import describe_volumes
-from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file
+from deployments.submission.compose_file import derive_project_name, parse_ensemble_or_compose
+from deployments.submission.submitted_file import SubmittedFile
 from node.actors.registry import Call, behavior
 
 
@@ -64,7 +65,9 @@ def deployment_update(call: Call, request: messages.UpdateRequest) -> messages.U
     change = _build_forward_change(
         call,
         deployment,
-        parse_submitted_file(request.ensemble, strict=request.strict, on=request.on),
+        parse_ensemble_or_compose(
+            call.invoker, request, derive_project_name(deployment), strict=request.strict
+        ),
         request,
     )
     return _apply_and_respond(call, change, request)
@@ -182,7 +185,10 @@ def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> m
             update={"to": back.restores, "notes": [*plan.notes, *list_rollback_notes(back)]}
         )
     existing = deployment_get(call.invoker, request.id, to=call.path) if request.id else None
-    submitted = parse_submitted_file(request.ensemble, strict=request.strict, on=request.on)
+    if existing is None and request.name:
+        existing = selectors.find_apply_target(call.invoker, request.name, call.path)
+    project = derive_project_name(existing) if existing else request.name
+    submitted = parse_ensemble_or_compose(call.invoker, request, project, strict=request.strict)
     name = request.name or derive_deployment_name(submitted.parsed.require_ensemble())
     if existing := existing or selectors.find_apply_target(call.invoker, name, call.path):
         return build_change_plan_response(

@@ -12,6 +12,7 @@ from deployments.messages import (
     MACHINES_HELP,
     ON_HELP,
     PULL_HELP,
+    UPLOAD_HELP,
     DeploymentRequest,
 )
 from deployments.operations.change.rules.difference import Difference
@@ -26,7 +27,7 @@ from node.capability.rules.money import TotalDocument
 
 # The largest number that every database stores in the column of a version.
 NUMBER_MAX = 2**31 - 1
-ENSEMBLE_HELP = "The whole ensemble: YAML or JSON text, or an object."
+ENSEMBLE_HELP = "The whole ensemble or compose file: YAML or JSON text, or an object."
 STRICT_HELP = "Refuse an ensemble that causes warnings."
 PRICE_HELP = "The sum for an hour: amounts by currency, unpriced (how many parts have no price), words."
 REPLICAS_HELP = "The number of copies, by the name of a service."
@@ -73,6 +74,7 @@ class UpdateRequest(ChangeOptions):
     pull: bool = Field(False, alias="Pull", description=PULL_HELP)
     recreate: list[str] = Field(default_factory=list, alias="Recreate", description=RECREATE_HELP)
     on: str = Field("", alias="On", max_length=200, description=ON_HELP)
+    upload: str | None = Field(None, alias="Upload", max_length=64, description=UPLOAD_HELP)
     strict: bool = Field(False, alias="Strict", description=STRICT_HELP)
 
 
@@ -128,6 +130,7 @@ class ChangePlanRequest(Message):
     pull: bool = Field(False, alias="Pull", description=PULL_HELP)
     recreate: list[str] = Field(default_factory=list, alias="Recreate", description=RECREATE_HELP)
     on: str = Field("", alias="On", max_length=200, description=ON_HELP)
+    upload: str | None = Field(None, alias="Upload", max_length=64, description=UPLOAD_HELP)
     strict: bool = Field(False, alias="Strict", description=STRICT_HELP)
     machines: Machines | None = Field(
         None, alias="Machines", description=f"{MACHINES_HELP} Default: as it is."

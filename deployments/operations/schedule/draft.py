@@ -29,9 +29,10 @@ from deployments.spec.ensemble.model import Ensemble, Timing
 from deployments.storage.dataset.selectors import pin_dataset_versions
 from deployments.storage.volume.network_shares import require_no_new_network_shares
 from deployments.submission import gate
+from deployments.submission.compose_file import parse_ensemble_or_compose
 from deployments.submission.references import resolve_name_owners
 from deployments.submission.services import require_deployable, resolve_deadline_s, resolve_queue_timeout_s
-from deployments.submission.submitted_file import apply_max_runtime, apply_site_defaults, parse_submitted_file
+from deployments.submission.submitted_file import apply_max_runtime, apply_site_defaults
 from node.capability.rules.money import ABOVE_LIMIT
 from node.models import Node
 
@@ -54,7 +55,7 @@ def build_schedule_draft(
     if not authorize(owner, path).allowed:
         text = f"{owner} may not invoke {path}, as each run would"
         raise Refusal("not_authorized", text, status=403, hint="ask an admin for that", capability=path)
-    ensemble, text = _parse_ensemble(request)
+    ensemble, text = _parse_ensemble(owner, request)
     one_off = request.one_off and _bind_to_deployment_name(owner, request.one_off)
     timing = merge_requested_timing(request, Timing() if one_off else ensemble.timing)
     _validate_timing(timing)
@@ -102,7 +103,7 @@ def build_schedule_draft(
     )
 
 
-def _parse_ensemble(request: ScheduleSetRequest) -> tuple[Ensemble, str]:
+def _parse_ensemble(owner: Identity, request: ScheduleSetRequest) -> tuple[Ensemble, str]:
     if request.one_off and request.max_runtime_s:
         hint = "let the command end itself, as with timeout"
         raise Refusal("invalid_request", "MaxRuntimeSeconds: a one-off has no such limit", hint=hint)
@@ -113,7 +114,7 @@ def _parse_ensemble(request: ScheduleSetRequest) -> tuple[Ensemble, str]:
             hint = "one of them has to say what runs"
             raise Refusal("invalid_request", "give Ensemble, or OneOff with an ID", hint=hint)
         return Ensemble(), ""
-    submitted = parse_submitted_file(request.ensemble, on=request.on)
+    submitted = parse_ensemble_or_compose(owner, request, request.name)
     return apply_max_runtime(submitted.parsed.require_ensemble(), request.max_runtime_s), submitted.text
 
 

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from deployments.messages import AGREED_HELP, MACHINES_HELP, ON_HELP
+from deployments.messages import AGREED_HELP, MACHINES_HELP, ON_HELP, UPLOAD_HELP
 from deployments.operations.change.rules.difference import Difference
 from deployments.placement.consent.rules import Machines
 from deployments.placement.quota.rules import RUNTIME_MAX_S
@@ -66,6 +66,7 @@ class ScheduleSetRequest(ScheduleTimes):
         None, alias="MaxRuntimeSeconds", gt=0, le=RUNTIME_MAX_S, description="For each run."
     )
     on: str = Field("", alias="On", max_length=200, description=ON_HELP)
+    upload: str | None = Field(None, alias="Upload", max_length=64, description=UPLOAD_HELP)
     agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
     dry_run: bool = Field(False, alias="DryRun", description="Check it and answer, but store nothing.")
 

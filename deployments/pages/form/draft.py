@@ -15,7 +15,7 @@ from django.http import QueryDict
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.claims import predict_web_addresses
-from deployments.pages.editor import build_site_numbers, convert_to_ensemble_text
+from deployments.pages.editor import convert_to_ensemble_text
 from deployments.pages.form import rules
 from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.model import SLEEP_AFTER
@@ -30,6 +30,7 @@ from deployments.spec.template.folder import fetch_template_folder
 from deployments.spec.template.library import FIRST, find_template, load_templates
 from deployments.spec.template.origin import find_template_origin, format_origin_line
 from deployments.spec.template.rules import FOLDER, Kind, Template, extract_template_values, render_template
+from deployments.submission.compose_file import build_site_numbers
 
 PREFIX = "field-"
 # `DeploymentDraft.ensemble` adds this to the text of a template.

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field, replace
 from capabilities.models import Identity, Team
 from capabilities.people.services import get_visible_team
 from capabilities.rules.refusal import Refusal
-from deployments.pages.editor import translate_if_compose
 from deployments.pages.form import rules
 from deployments.pages.form.array_fields import ArrayFields
 from deployments.pages.form.cards import CardTile, list_card_tiles
@@ -35,6 +34,7 @@ from deployments.spec.ensemble.secrets import list_ensemble_secrets
 from deployments.storage.secret.rules.generated import is_generated_secret
 from deployments.storage.secret.selectors import load_usable_secrets
 from deployments.storage.volume.descriptions import VolumeDescription, describe_volumes
+from deployments.submission.compose_file import translate_if_compose
 from deployments.submission.submitted_file import parse_submitted_file
 from node.capability.rules.money import HourlyTotal, parse_money_or_none
 from node.machine.rules.resources import sum_resource_amounts

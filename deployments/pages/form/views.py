@@ -22,7 +22,7 @@ from deployments.pages.allowances import (
     has_allowance_reason,
     list_grantable_from_source,
 )
-from deployments.pages.editor import list_editor_problems, translate_if_compose
+from deployments.pages.editor import list_editor_problems
 from deployments.pages.examples import load_examples
 from deployments.pages.form.array_fields import ARRAY_NEW, ArrayFields, read_nonblank_lines
 from deployments.pages.form.draft import (
@@ -56,6 +56,7 @@ from deployments.spec.template.rules import FOLDER
 from deployments.spec.translate.allowance_notes import merge_allowance_notes
 from deployments.storage.secret.selectors import load_usable_secrets
 from deployments.storage.secret.services import list_missing_secrets
+from deployments.submission.compose_file import translate_if_compose
 from node.capability.rules.money import ABOVE_LIMIT
 from node.machine.rules.ledger import STORED
 from node.pages.requests import invoke_as_user

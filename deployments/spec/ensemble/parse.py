@@ -71,7 +71,7 @@ class EnsembleParseResult:
     def require_no_warnings(self) -> None:
         """Raise the Refusal `warnings` if there is any warning or a member without an effect."""
         if self.all_warnings:
-            raise _build_refusal(
+            raise build_problems_refusal(
                 "warnings", "strict", self.all_warnings, "correct it, or deploy without strict"
             )
 
@@ -79,11 +79,13 @@ class EnsembleParseResult:
         """Return the ensemble. Raise the Refusal `invalid_ensemble` with every error if there is none."""
         if self.ensemble is None:
             hint = f"{DMS} validate FILE shows every error with its line"
-            raise _build_refusal("invalid_ensemble", "the ensemble is invalid", self.errors, hint, lines=True)
+            raise build_problems_refusal(
+                "invalid_ensemble", "the ensemble is invalid", self.errors, hint, lines=True
+            )
         return self.ensemble
 
 
-def _build_refusal(
+def build_problems_refusal(
     check: str, summary: str, problems: Sequence[Problem], hint: str, *, lines: bool = False
 ) -> Refusal:
     """Return a refusal that quotes the first problem and lists all, with `lines` each after its line number."""

@@ -35,6 +35,8 @@ def assemble_ensemble(
     for service in services:
         _resolve_shared_network(service, services_by_name, notes)
         _resolve_dependencies(service, services_by_name, notes)
+        if service.place.results and service.restarts.policy != "always":
+            service.task = True
     tree: dict[str, Any] = {"version": "V1"}
     if project:
         tree["metadata"] = {"name": project}
@@ -195,6 +197,8 @@ def _build_allocation(service: ComposeService, names: dict[str, str], aliases: l
         allocation["healthcheck"] = service.health
     elif service.task and service.awaited_healthy:
         allocation["healthcheck"] = service.health or {"type": IMAGE, "on_unhealthy": KEEP}
+    if service.place.results:
+        allocation["results"] = list(service.place.results)
     if service.volumes:
         allocation["volume"] = service.volumes
     if service.place.backup:

@@ -32,7 +32,19 @@ NODE: Final = "node1"
 SAME_NODE: Final = f"give both the same `{EXTENSION_KEY}: {{node: NAME}}`, or none"
 RECOVERY: Final = "failure_recovery"
 _SERVICE_FIELDS: Final = frozenset(
-    {"node", "peer", "location", "spread", "group", "backup", "autoscale", "drain_period", "gpus", RECOVERY}
+    {
+        "node",
+        "peer",
+        "location",
+        "spread",
+        "group",
+        "backup",
+        "autoscale",
+        "drain_period",
+        "gpus",
+        "results",
+        RECOVERY,
+    }
 )
 _TIMING: Final = (*Timing.get_declared_fields(), SLEEP_AFTER)
 _LOCATION_FIELDS: Final = frozenset({"continent", "country", "city"})
@@ -50,6 +62,7 @@ class ServiceExtension:
     autoscale: Mapping[str, int | str] = field(default_factory=dict)
     drain_period: str = ""
     gpus: list[dict[str, str]] | None = None
+    results: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +152,7 @@ def read_service_extension(service: ComposeSection) -> ServiceExtension:
         _read_autoscale(own),
         own.read_text("drain_period"),
         _read_gpus(own),
+        tuple(own.read_texts("results")),
     )
     own.report_unread_fields(known_fields=_SERVICE_FIELDS)
     return extension

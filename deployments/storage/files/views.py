@@ -22,6 +22,8 @@ from deployments.spec.formats.archives import sanitize_archive
 from deployments.storage.files.services import get_results_source, load_recorded_results
 
 CHUNK_BYTES = 1 << 20
+# When to ask again for the results of work that has not ended.
+RUNNING_RETRY_S = 5
 
 
 def build_results_response(
@@ -39,6 +41,7 @@ def build_results_response(
             f"the results of {allocation} are still on their way to this site",
             status=503,
             hint="try again in a moment",
+            retry_after_s=1,
         )
     path = source.path(allocation)
     if path is None:
@@ -113,5 +116,6 @@ def _build_no_results_refusal(allocation: Allocation) -> Refusal:
             f"{allocation} has not ended: the site keeps its results then",
             status=409,
             hint="wait until it has ended",
+            retry_after_s=RUNNING_RETRY_S,
         )
     return Refusal("no_results", f"there are no results of {allocation}: its timeline says why", status=409)

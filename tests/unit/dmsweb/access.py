@@ -277,6 +277,16 @@ V: POST:images/<int:pk>/delete/ POST:volumes/<int:pk>/delete/
 V: volumes/datasets/ POST:volumes/datasets/<int:pk>/withdraw/ POST:volumes/<int:pk>/publish/
 V: POST:volumes/<int:pk>/assign/ POST:secrets/<int:pk>/delete/
 D: secrets/ api/v1/secrets/ api/v1/secrets/(?P<pk>[/.]+)/
+V: api/v1/arrays/ api/v1/schedules/ api/v1/datasets/ api/v1/datasets/(?P<pk>[/.]+)/
+D: POST:api/v1/arrays/ POST:api/v1/schedules/ api/v1/machines/ api/v1/machines/(?P<pk>[/]+(?:/[/]+)*)/
+D: POST:api/v1/datasets/ PATCH:api/v1/datasets/(?P<pk>[/.]+)/ DELETE:api/v1/datasets/(?P<pk>[/.]+)/
+TEAM_V: api/v1/arrays/(?P<pk>[/]+(?:/[/]+)*)/ api/v1/arrays/(?P<pk>[/]+(?:/[/]+)*)/tasks/
+TEAM_D: POST:api/v1/arrays/(?P<pk>[/]+(?:/[/]+)*)/cancel/ POST:api/v1/arrays/(?P<pk>[/]+(?:/[/]+)*)/retry/
+TEAM_D: DELETE:api/v1/arrays/(?P<pk>[/]+(?:/[/]+)*)/ api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/results/
+TEAM_V: api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/
+TEAM_D: PATCH:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/ DELETE:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/
+TEAM_D: POST:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/pause/ POST:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/resume/
+TEAM_D: POST:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/run/
 V: schedules/
 TEAM_V: schedules/<str:pk>/
 TEAM_D: POST:schedules/<str:pk>/act/
@@ -390,6 +400,11 @@ RECIPIENT: /dms/node/deployment/share/leave POST:deployments/<str:pk>/leave/
 SEE: /dms/node/deployment/info/schedule /dms/node/deployment/list/schedules schedules/ schedules/<str:pk>/
 MANAGE: /dms/node/deployment/schedule/pause /dms/node/deployment/schedule/resume POST:schedules/<str:pk>/act/
 OWNER: /dms/node/deployment/schedule/change /dms/node/deployment/schedule/run /dms/node/deployment/schedule/delete
+SEE: api/v1/schedules/ api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/
+MANAGE: POST:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/pause/ POST:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/resume/
+OWNER: PATCH:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/ DELETE:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/
+OWNER: POST:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/run/
+USE: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/results/
 UNRELATED: /dms/node/deployment/schedule/set
 UNRELATED: /dms/node/deployment/array/new /dms/node/volume/create
 UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dms/node/deployment/plan
@@ -405,6 +420,7 @@ BODIES: dict[str, dict[str, object]] = {
     "POST:deployments/<str:pk>/allocation/": {"act": "stop", "allocation": "hello"},
     "PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"team": ""},
     "PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"ensemble": "x"},
+    "PATCH:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/": {"when": "@daily"},
     "POST:schedules/<str:pk>/act/": {"act": "pause"},
     "POST:deployments/check/": {"source": "x"},
     "POST:images/pull/": {"name": "x"},

@@ -249,7 +249,10 @@ def rows_of_every_kind(people: People) -> Rows:
     nightly = {"Ensemble": TASK, "When": "@daily", "Name": "nightly"}
     invoke(identity=alice, path="/dms/node/deployment/schedule/set", payload=nightly, source="rest")
     work.ScheduleRun.objects.create(schedule=work.Schedule.objects.get(), due_at=now, state="skipped")
+    dataset = work.Dataset.objects.create(owner=alice, name="scans", last_number=1)
+    work.DatasetVersion.objects.create(dataset=dataset, number=1, state="ready", digest="0" * 64)
     kinds = {
+        "datasets": work.DatasetVersion,
         "transfers": work.Transfer,
         "versions": work.Version,
         "events": work.DeploymentEvent,
@@ -275,6 +278,11 @@ def rows_of_every_kind(people: People) -> Rows:
     keys = {name: str(kind.objects.earliest("pk").pk) for name, kind in kinds.items()}
     keys |= {"deployments": running.pk, "dms": running.pk, "ended": ended.pk, "peers": other, "people": "bob"}
     keys |= {"allocations": allocation.pk, "reservations": allocation.pk}
+    keys |= {
+        "arrays": work.Array.objects.get(name="going").pk,
+        "schedules": work.Schedule.objects.get().pk,
+        "machines": node.peer_id,
+    }
     keys["tokens"] = create_api_token(people.alice, "spare")[:15]
     values: dict[str, Any] = dict.fromkeys(("id", "ensembleid", "deployment"), running.pk)
     values |= dict.fromkeys(("did", "subject", "who", "dest", "host"), other)

@@ -177,6 +177,7 @@ def path_of(scene: Scene, route: str) -> str:
     known = {
         "deployments": scene.deployment.pk,
         "nodes": scene.node,
+        "arrays": scene.array,
         "allocations": f"{scene.deployment.pk}_here.hello",
         "peers": "did:key:zNobody",
     } | scene.keys

@@ -58,11 +58,12 @@ class BundleBuilder:
                 while info := tar.next():
                     self._add_entry(info, tar.extractfile(info) if info.isreg() else None)
                     tar.members.clear()  # type: ignore[attr-defined]
+                    tar.pax_headers = {}  # global headers would pile up
         except (tarfile.TarError, FileOperationError) as error:
             raise InvalidBundleError(f"the files have not come whole: {error}") from None
 
     def _add_entry(self, info: tarfile.TarInfo, content: IO[bytes] | None) -> None:
-        path = _normalize_path(info.name)
+        path = normalize_entry_path(info.name)
         # The site's own user has to read the files, and whoever mounts them reads them anyway.
         mode, modified = info.mode & MODE_MAX | 0o400, format_mtime(int(info.mtime) * NS)
         if content:
@@ -70,7 +71,7 @@ class BundleBuilder:
             entry = BundleEntry(path, FILE, mode, info.size, chunks, modified=modified)
         elif info.isdir():
             entry = BundleEntry(path, FOLDER, mode | 0o100, modified=modified)
-        elif info.islnk() and (first := self._entries.get(_normalize_path(info.linkname))):
+        elif info.islnk() and (first := self._entries.get(normalize_entry_path(info.linkname))):
             entry, self._size = replace(first, path=path), self._size + first.size
         else:
             entry = BundleEntry(path, LINK if info.issym() else "other", to=os.fsencode(info.linkname))
@@ -97,5 +98,6 @@ class BundleBuilder:
         return self._store.commit_bundle(store_folder_bundle(self._store, entries).digest)
 
 
-def _normalize_path(name: str) -> bytes:
+def normalize_entry_path(name: str) -> bytes:
+    """Return the path in a bundle for the name of an entry of an archive."""
     return b"/".join(step for step in os.fsencode(name).split(b"/") if step not in (b"", b".")) or ROOT

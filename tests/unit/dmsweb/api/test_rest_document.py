@@ -186,8 +186,14 @@ def test_every_operation_answers_a_plain_request_as_documented(judge: Judge, ope
     assert judge.told() == "", judge.told()
     read = {one.label for one in operations if one.method.lower() == "get"}
     done = {label for label, status in judge.statuses if status < 300}
-    assert read - done == {"GET /api/v1/allocations/{id}/results/"}, "the site needs a row for it"
+    downloads = {f"GET /api/v1/{kind}/{{id}}/results/" for kind in ("allocations", "deployments")}
+    assert read - done == downloads, "the site needs a row for it"
     assert len(done) > len(operations) * 0.6, sorted(judge.statuses)
+
+
+def test_schema_titles_are_unique() -> None:
+    titles = Counter(schema.get("title", name) for name, schema in DOCUMENT["components"]["schemas"].items())
+    assert [title for title, count in titles.items() if count > 1] == []
 
 
 def test_requests_that_once_failed_the_site_are_answered(judge: Judge, operations: list[Any]) -> None:

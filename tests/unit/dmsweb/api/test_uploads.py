@@ -8,13 +8,24 @@ from collections.abc import Iterable
 from typing import Any
 
 import pytest
+from django.conf import settings
+from django.test import Client
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import compute_chunk_digest, encode_chunk_frames
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from dmsweb.accounts.token.services import create_api_token
-from dmsweb.api.uploads import CONTENT_TYPE, PATH, ChunkUploadMiddleware, read_upload_chunks
+from dmsweb.api.uploads import (
+    ADD,
+    ARCHIVE_PATH,
+    COMPLETE,
+    CONTENT_TYPE,
+    PATH,
+    UploadMiddleware,
+    read_upload_chunks,
+)
 from tests.unit.node.doorway import house
+from tests.unit.workers.storage.test_tar_upload import pack_files
 
 PARTS = [b"", b"one", b"x" * BUNDLE_CHUNK_BYTES]
 
@@ -55,13 +66,13 @@ def test_a_broken_body_is_refused(data: bytes, why: str) -> None:
         asyncio.run(taken([data]))
 
 
-async def answered(headers: dict[str, str], blocks: Iterable[bytes]) -> tuple[int, Any]:
+async def answered(headers: dict[str, str], blocks: Iterable[bytes], path: str = PATH) -> tuple[int, Any]:
     """Return the status and the document with which the endpoint answers."""
     given = [
         (name.encode(), value.encode())
         for name, value in {"content-type": CONTENT_TYPE.decode(), **headers}.items()
     ]
-    scope = {"type": "http", "method": "POST", "path": PATH, "query_string": b"", "headers": given}
+    scope = {"type": "http", "method": "POST", "path": path, "query_string": b"", "headers": given}
     sent: list[Any] = []
 
     async def send(message: Any) -> None:
@@ -70,7 +81,7 @@ async def answered(headers: dict[str, str], blocks: Iterable[bytes]) -> tuple[in
     async def inner(*_: Any) -> None:
         raise AssertionError("this request is for the endpoint")
 
-    await ChunkUploadMiddleware(inner)(scope, body(blocks), send)
+    await UploadMiddleware(inner)(scope, body(blocks), send)
     return sent[0]["status"], json.loads(sent[1]["body"])
 
 
@@ -91,3 +102,29 @@ def test_only_who_may_deploy_may_upload() -> None:
         status, problem = asyncio.run(answered(other, data))
         assert (status, problem["capability"]) == (403, "/dms/node/deployment/files/add")
         assert asyncio.run(answered({}, data))[0] == 401
+
+
+@pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+def test_an_archive_needs_the_rights_of_both_steps_of_an_upload() -> None:
+    archive = pack_files(("src/a", b"text"))
+
+    def send_archive(headers: dict[str, str], content: bytes = archive) -> tuple[int, Any]:
+        headers = headers | {"content-type": "application/x-tar", "content-length": str(len(content))}
+        return asyncio.run(answered(headers, cut(content, 1_000), ARCHIVE_PATH))
+
+    with house() as here:
+        allowed, only_add, only_complete = (
+            {"authorization": f"Bearer {create_api_token(here.root.user, 'test', capabilities=paths)}"}
+            for paths in ([], [ADD], [COMPLETE])
+        )
+        status, upload = send_archive(allowed)
+        assert (status, upload["entries"], upload["size_bytes"]) == (201, 3, 4)
+        assert "tar -czf" in send_archive(allowed, b"PK")[1]["hint"]
+        assert [send_archive(headers)[0] for headers in (only_add, only_complete, {})] == [403, 403, 401]
+
+        browser = Client()
+        browser.force_login(here.root.user)
+        session = browser.cookies[settings.SESSION_COOKIE_NAME]
+        cookie = {"cookie": f"{session.key}={session.value}; {settings.CSRF_COOKIE_NAME}={'a' * 32}"}
+        assert send_archive(cookie)[0] == 403
+        assert send_archive(cookie | {"x-csrftoken": "a" * 32}) == (201, upload)

@@ -1,0 +1,129 @@
+"""An uploaded folder as the project folder of a compose file. No name in that file reaches the server's own disk."""
+
+from __future__ import annotations
+
+import posixpath
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+
+from capabilities.config.numbers import NUMBERS
+from deployments.access.worker_interfaces import FileStore
+from deployments.spec.formats.bundle import Bundle, split_into_chunks
+from deployments.spec.formats.entries import (
+    FILE,
+    LINK,
+    ROOT,
+    BundleEntry,
+    decode_file_name,
+    describe_link_escape,
+)
+from deployments.spec.formats.ignore import IgnoreRules
+from deployments.storage.files.services import LINKS_MAX
+
+
+class UploadedFolder:
+    """Implements the translator's `ProjectFolder` for a bundle."""
+
+    def __init__(self, store: FileStore, digest: str) -> None:
+        self._store = store
+        self._entries = list(store.read_entries(digest))
+        self._by_path = {decode_file_name(entry.path): entry for entry in self._entries}
+        # By path and Dockerfile, which only a build context has.
+        self._packed: dict[tuple[str, str | None], str] = {(".", None): digest}
+
+    def read_bytes(self, name: str) -> bytes | None:
+        """Return the content of a file; None if there is none, or it is larger than an ensemble."""
+        entry = self._by_path.get(self._follow_links(name))
+        if entry is None or entry.type != FILE or entry.size > NUMBERS.ensemble_max_bytes:
+            return None
+        return b"".join(self._store.content(entry))
+
+    def read_text(self, name: str) -> str | None:
+        """Return the same as text."""
+        try:
+            return None if (content := self.read_bytes(name)) is None else content.decode()
+        except UnicodeDecodeError:
+            return None
+
+    def detect_kind(self, name: str) -> str:
+        """Return `file` or `folder`, and an empty text for anything else."""
+        entry = self._by_path.get(self._follow_links(name))
+        return entry.type if entry and entry.type != LINK else ""
+
+    def read_mode(self, name: str) -> int:
+        """Return the mode of an existing file."""
+        return self._by_path[self._follow_links(name)].mode
+
+    def read_mtime(self, name: str) -> str:
+        """Return the time of an existing file, if the bundle has it."""
+        return self._by_path[self._follow_links(name)].modified
+
+    def resolve_path(self, name: str) -> str:
+        """Return an absolute path that is the same for all names of one file or folder."""
+        return posixpath.normpath(posixpath.join("/repository", self._follow_links(name)))
+
+    def pack_path(self, name: str) -> str:
+        """Return the digest of a new bundle with only this file or folder."""
+        path = self._follow_links(name)
+        if (path, None) not in self._packed:
+            self._packed[path, None] = self._store_bundle(self._iter_subtree(path))
+        return self._packed[path, None]
+
+    def pack_build_context(self, name: str, dockerfile: str) -> str:
+        """Return that of a build context. It has no times and no ignored files, so that those cause no new build."""
+        path = self._follow_links(name)
+        if (path, dockerfile) not in self._packed:
+            ignored = IgnoreRules.for_build(
+                lambda file: self.read_bytes(posixpath.join(path, file)), dockerfile
+            )
+            entries = ignored.filter_entries(self._iter_subtree(path))
+            self._packed[path, dockerfile] = self._store_bundle(
+                replace(entry, modified="") for entry in entries
+            )
+        return self._packed[path, dockerfile]
+
+    def _follow_links(self, name: str) -> str:
+        path = posixpath.normpath(name)
+        for _ in range(LINKS_MAX):
+            if (link := self._find_first_link(path)) is None:
+                break
+            link_path = decode_file_name(link.path)
+            target = posixpath.join(posixpath.dirname(link_path), decode_file_name(link.to))
+            path = posixpath.normpath(target + path.removeprefix(link_path))
+        return path
+
+    def _find_first_link(self, path: str) -> BundleEntry | None:
+        prefix = ""
+        for segment in path.split("/"):
+            prefix = posixpath.join(prefix, segment)
+            entry = self._by_path.get(prefix)
+            if entry is None or entry.type == LINK:
+                return entry
+        return None
+
+    def _iter_subtree(self, path: str) -> Iterator[BundleEntry]:
+        """Yield a file, or a folder with its content, as the top of a bundle. Links that lead out of it are dropped."""
+        top = self._by_path[path]
+        prefix = top.path_segments
+        yield replace(top, path=prefix[-1] if top.type == FILE else ROOT)
+        start = bisect_right(self._entries, prefix, key=lambda entry: entry.path_segments)
+        for index in range(start, len(self._entries)):
+            entry = self._entries[index]
+            if entry.path_segments[: len(prefix)] != prefix:
+                return
+            segments = entry.path_segments[len(prefix) :]
+            if entry.type != LINK or not describe_link_escape(entry.to, len(segments) - 1):
+                yield replace(entry, path=b"/".join(segments))
+
+    def _store_bundle(self, subtree: Iterable[BundleEntry]) -> str:
+        entries = list(subtree)
+        # A bundle must use a shared chunk up to its end, so each small file gets a chunk of its own.
+        for entry in entries:
+            if entry.within:
+                self._store.add_all(list(self._store.content(entry)))
+        lines = (replace(entry, within=None).to_json_line() for entry in entries)
+        listing = self._store.add_all(list(split_into_chunks(lines)))
+        bundle = Bundle(entries[0].type, len(entries), sum(entry.size for entry in entries), tuple(listing))
+        self._store.add_all([bundle.document()])
+        return self._store.commit_bundle(bundle.digest).digest

@@ -1,0 +1,122 @@
+"""Translates the compose files that pages and programs submit. They never see the server's files or environment."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Protocol
+
+from capabilities.config.numbers import NUMBERS, Numbers
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments.models import Deployment
+from deployments.rules.names import NAME_MAX
+from deployments.spec.ensemble.parse import build_problems_refusal
+from deployments.spec.formats.compose_names import DOTENV
+from deployments.spec.translate import (
+    Translation,
+    find_compose_service_names,
+    load_variables_quietly,
+    translate_compose,
+)
+from deployments.spec.translate.project.name import ProjectName
+from deployments.storage.files.project_folder import UploadedFolder
+from deployments.storage.files.services import get_upload_store
+from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file
+from node.machine.services.ports import compute_lowest_public_port
+
+
+class FileRequest(Protocol):
+    """A request with an ensemble or a compose file, the project folder of the latter, and a machine."""
+
+    upload: str | None
+    on: str
+
+    @property
+    def ensemble(self) -> str | Mapping[str, object] | None: ...
+
+
+def build_site_numbers() -> Numbers:
+    """Return the numbers for a translation, with the ports that this site offers."""
+    return replace(NUMBERS, port_own_from=compute_lowest_public_port())
+
+
+def translate_if_compose(
+    source: str, project: str = "", folder: UploadedFolder | None = None
+) -> Translation | None:
+    """Translate the text if it is a compose file; None for other text.
+
+    No folder name is known, so by default the services name the project. Without a project, the volume `data` of
+    one application would also be that of another.
+    """
+    services = find_compose_service_names(source)
+    if services is None:
+        return None
+    project = project or "-".join(services)[:NAME_MAX]
+    if folder is None:
+        return translate_compose(source, project=project, numbers=build_site_numbers())
+    return translate_in_folder(source, project, folder)
+
+
+def translate_in_folder(source: str | bytes, project: str, folder: UploadedFolder) -> Translation:
+    """Translate a compose file with the files of a folder, whose `.env` has the variables and the profiles."""
+    variables = load_variables_quietly([(DOTENV, folder.read_bytes(DOTENV) or b"")], {})
+    return translate_compose(
+        source,
+        project=project,
+        files=folder.read_text,
+        contents=folder.read_bytes,
+        beside=folder,
+        profiles=frozenset(variables.get("COMPOSE_PROFILES", "").replace(",", " ").split()),
+        numbers=build_site_numbers(),
+    )
+
+
+def derive_project_name(deployment: Deployment) -> str:
+    """Return the project name with which the next version of a deployment keeps its volumes."""
+    stored: str = deployment.metadata.get("name", "")
+    return deployment.name if stored in ("", ProjectName(deployment.name).normalized) else stored
+
+
+def parse_ensemble_or_compose(
+    caller: Identity, request: FileRequest, project: str, *, strict: bool = False
+) -> SubmittedFile:
+    """Do what `parse_submitted_file` does, also for a compose file. Its differences from Compose become warnings."""
+    source, upload = request.ensemble, request.upload
+    assert source is not None
+    ensemble_refusal = None
+    if not upload:
+        # Most requests have a valid ensemble, which should not be read twice.
+        try:
+            return parse_submitted_file(source, strict=strict, on=request.on)
+        except Refusal as refusal:
+            ensemble_refusal = refusal
+    text = source if isinstance(source, str) else json.dumps(source, ensure_ascii=False, indent=2)
+    translation = translate_if_compose(text, project, _open_upload(caller, upload) if upload else None)
+    if translation is None:
+        if ensemble_refusal:
+            raise ensemble_refusal
+        parse_submitted_file(source)  # a syntax error is the likelier cause
+        hint = "an ensemble names it in the execution: `files: [{path: /work, bundle: DIGEST}]`"
+        raise Refusal(
+            "invalid_request", "Upload: only a compose file has a project folder", status=422, hint=hint
+        )
+    if translation.text is None:
+        raise build_problems_refusal(
+            "invalid_ensemble", "the compose file is invalid", translation.errors, "see `errors`", lines=True
+        )
+    submitted = parse_submitted_file(translation.text, on=request.on)
+    differences = (problem for problem in translation.not_carried if not problem.inactive_profile)
+    parsed = replace(submitted.parsed, warnings=(*differences, *submitted.parsed.warnings))
+    if strict:
+        parsed.require_no_warnings()
+    return replace(submitted, parsed=parsed)
+
+
+def _open_upload(caller: Identity, digest: str) -> UploadedFolder:
+    store = get_upload_store(caller)
+    if not store.has_bundle(digest):
+        hint = "send the folder as a tar archive to /api/v1/uploads/, and give the `id` of the answer"
+        raise Refusal("files_missing", f"Upload: you have no upload {digest[:16]}", status=409, hint=hint)
+    return UploadedFolder(store, digest)

@@ -1,0 +1,47 @@
+"""Fields and serializers that several REST resources share."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, TypeVar
+
+from django.db.models import Model
+from rest_framework import serializers, viewsets
+
+from node.actors.rules.message import Message
+from node.pages.rules.states import get_state_label
+
+# An id, a name or `owner/name`.
+NAME_LOOKUP: Final = "[^/]+(?:/[^/]+)*"
+STATE_HELP: Final = (
+    "The word that pages show, such as Waiting. It is for people, and a release may change it."
+)
+Row = TypeVar("Row", bound=Model)
+
+
+class StateField(serializers.CharField):
+    """The word that pages show for the stored state in `source`."""
+
+    def __init__(self, source: str | None = None) -> None:
+        super().__init__(read_only=True, help_text=STATE_HELP)
+        self.source = source
+
+    def to_representation(self, value: str) -> str:
+        """Return the word."""
+        return get_state_label(value)
+
+
+class MessageViewSet(viewsets.ReadOnlyModelViewSet[Row]):
+    """A resource whose serializer reads the messages of its behaviors, so it cannot show more than those."""
+
+    def build_messages(self, rows: list[Row]) -> Sequence[Message]:
+        """Return a message for each row, with a constant number of queries."""
+        raise NotImplementedError
+
+    def get_serializer(self, *args: Any, **kwargs: Any) -> serializers.BaseSerializer[Any]:
+        """Return the serializer for the messages of a page or of one row."""
+        if not args:
+            return super().get_serializer(**kwargs)
+        if kwargs.get("many"):
+            return super().get_serializer(self.build_messages(list(args[0])), **kwargs)
+        return super().get_serializer(self.build_messages([args[0]])[0], **kwargs)

@@ -1,0 +1,132 @@
+"""REST takes compose files with their project folders, and says when to ask again for results."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.models import Allocation, Deployment
+from deployments.storage.files.services import get_upload_store
+from dmsweb.client.files.scan import scan_into_bundle
+from tests.unit.dmsweb.api.test_rest_verbs import TASK, Api
+from tests.unit.dmsweb.api.test_rest_work import JOB, create_lent_node
+from tests.unit.dmsweb.conftest import People
+from tests.unit.workers.storage.test_tar_upload import read_files
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
+
+
+def upload_folder(people: People, folder: Path, files: dict[str, str]) -> str:
+    """Upload for bob as the command line does, whose small files share chunks."""
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+    store = get_upload_store(people.identity("bob"))
+    return store.commit_bundle(scan_into_bundle(folder, lambda _, data: store.add(data)).digest).digest
+
+
+def test_compose_file_reads_its_upload(people: People, tmp_path: Path) -> None:
+    (tmp_path / "current").symlink_to("conf")
+    files = {".env": "RATE=0.1\nCOMPOSE_PROFILES=gpu", "conf/a": "A", "conf/b": "B", "conf2/c": "C"}
+    files |= {"app/Dockerfile": "FROM base", "app/.dockerignore": "junk", "app/junk": "J"}
+    upload = upload_folder(people, tmp_path, files)
+    service = {
+        "build": "app",
+        "profiles": ["gpu"],
+        "command": "train $RATE",
+        "volumes": ["./conf:/conf:ro", "./current/a:/a:ro"],
+    }
+    request = {"ensemble": {"services": {"web": service}}, "upload": upload}
+    created = Api(people.bob)("post", "deployments/", **request)
+    assert created.status_code == 201, created.json()
+    workload = load_version_ensemble(Deployment.objects.get().version_id).allocations["web"].workload
+    store = get_upload_store(people.identity("bob"))
+    assert list(workload.cmd) == ["train", "0.1"]
+    assert {file.path: read_files(store, file.bundle) for file in workload.files} == {
+        "/conf": {"a": b"A", "b": b"B"},
+        "/a": {"a": b"A"},
+    }
+    assert set(read_files(store, workload.build.context)) == {"Dockerfile", ".dockerignore"}
+    store.verify(upload)
+    assert Api(people.charlie)("post", "deployments/", **request).json()["title"] == "files missing"
+    assert "bundle" in Api(people.bob)("post", "deployments/", ensemble=TASK, upload=upload).json()["hint"]
+
+
+@pytest.mark.parametrize("with_upload", [False, True])
+def test_compose_file_reads_nothing_of_the_server(
+    people: People, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, with_upload: bool
+) -> None:
+    upload = upload_folder(people, tmp_path / "project", {"a": ""}) if with_upload else None
+    (tmp_path / ".env").write_text("PRIVATE=leaked")
+    (tmp_path / "other.yaml").write_text("services: {other: {image: leaked}}")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PRIVATE", "leaked")
+    bob = Api(people.bob)
+    for folder in (".", tmp_path, "../" * 20 + str(tmp_path)):
+        for service, top in (
+            ({"command": "echo $PRIVATE", "environment": ["PRIVATE"]}, {}),
+            ({"env_file": f"{folder}/.env"}, {}),
+            ({"configs": ["c"]}, {"configs": {"c": {"file": f"{folder}/.env"}}}),
+            ({}, {"include": [f"{folder}/other.yaml"]}),
+        ):
+            compose = {"services": {"web": {"image": "base", **service}}, **top}
+            answer = bob("post", "deployments/", ensemble=compose, upload=upload)
+            assert answer.status_code in (201, 422) and b"leaked" not in answer.content
+            assert "bundle" not in answer.json().get("source", "")
+
+
+def test_errors_and_differences_name_the_lines_of_the_compose_file(people: People) -> None:
+    bob = Api(people.bob)
+    invalid = bob("post", "deployments/", ensemble="services:\n  web: 5")
+    assert invalid.json()["detail"].startswith("the compose file is invalid: line 2: services.web")
+    differing = "services:\n  web:\n    image: base\n    restart: maybe"
+    assert bob("post", "deployments/", ensemble=differing, strict=True).status_code == 422
+    warnings = bob("post", "deployments/", ensemble=differing).json()["result"]["warnings"]
+    assert ("services.web.restart", 4) in [(warning["path"], warning["line"]) for warning in warnings]
+
+
+@pytest.mark.parametrize("name", ["", "My Shop", "Bücher", "商店"])
+def test_the_same_compose_file_changes_nothing(people: People, name: str) -> None:
+    bob, compose = (
+        Api(people.bob),
+        "services: {db: {image: base, volumes: ['data:/data']}}\nvolumes: {data: }",
+    )
+    key = bob("post", "deployments/", ensemble=compose, name=name).json()["id"]
+    assert bob("post", f"deployments/{key}/plan/", ensemble=compose).status_code == 200
+    assert bob("put", f"deployments/{key}/", ensemble=compose).json()["result"]["changed"] is False
+
+
+def test_results_have_retry_after_only_while_waiting_helps(
+    people: People, caplog: pytest.LogCaptureFixture
+) -> None:
+    bob = Api(people.bob)
+
+    def ask(path: str = "deployments/train/results/") -> tuple[int, str | None]:
+        answer = bob("get", path)
+        return answer.status_code, answer.get("Retry-After")
+
+    key = bob("post", "deployments/", ensemble=JOB).json()["id"]
+    assert ask() == (503, "5")
+    assert "Service Unavailable" not in caplog.text
+    assert ask("deployments/train/results/?allocation=other") == (400, None)
+    assert ask(f"deployments/{people.deploy().pk}/results/") == (409, None)
+    deployment_advance(key)
+    allocation = f"allocations/{Allocation.objects.get().pk}"
+    assert ask(f"{allocation}/results/") == (409, "5")
+    Deployment.objects.update(status="Completed", completed_at=timezone.now())
+    Allocation.objects.update(status="completed", attempt=1, ended_at=timezone.now())
+    assert ask() == (409, None)
+    Allocation.objects.update(node=create_lent_node())
+    assert ask() == ask(f"{allocation}/results/") == (503, "1")
+    assert ask(f"{allocation}/files/content/?path=/out")[1] == "1"
+
+
+def test_a_deployment_called_results_keeps_its_address(people: People) -> None:
+    bob = Api(people.bob)
+    key = bob("post", "deployments/", ensemble=TASK, name="results").json()["id"]
+    assert bob("get", "deployments/bob/results/").json()["id"] == key
+    assert bob("patch", "deployments/bob/results/", team="").json()["id"] == key
