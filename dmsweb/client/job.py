@@ -59,7 +59,7 @@ class Job:
 
     @property
     def state(self) -> str:
-        """The word that the dashboard shows, such as Waiting, Running, Completed or Failed."""
+        """The word that the dashboard shows, such as Waiting, Running, Finished or Failed."""
         return format_deployment_state(self.info)
 
     @property

@@ -23,6 +23,7 @@ from dmsweb.client.files.task_folders import TaskFolders
 from dmsweb.client.job import Job
 from dmsweb.client.session import SiteSession
 from dmsweb.client.waiting import watch_site
+from node.pages.rules.states import get_state_label
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +59,8 @@ class JobArray:
 
     @property
     def state(self) -> str:
-        """Running, Completed, Failed or Cancelled."""
-        return self.info["State"].capitalize()
+        """The word that the dashboard shows, as for a job."""
+        return get_state_label(self.info["State"])
 
     @property
     def ended(self) -> bool:
@@ -92,9 +93,9 @@ class JobArray:
                 break
         else:
             raise WaitTimeout(self)
-        if check and self.state != "Completed":
+        if check and self.info["State"] != "completed":
             reason = "; ".join(filter(None, (format_array_progress(self.info), self.info["Reason"])))
-            raise JobFailed(self, reason, stopped=self.state == "Cancelled")
+            raise JobFailed(self, reason, stopped=self.info["State"] == "cancelled")
         return self
 
     def download(self, *, into: str | os.PathLike[str]) -> dict[int, Path]:

@@ -217,7 +217,7 @@ def test_wait_and_logs_outlast_a_restart_of_the_site(client: Client, site: Site)
         assert not any(future.done() for future in (*waits, rest))
         # The container may end before `exec` has its exit code.
         site.cli("exec", job.id, "--", "touch", "/tmp/go", check=False)
-        assert [wait.result().state for wait in waits] == ["Completed"] * 2
+        assert [wait.result().state for wait in waits] == ["Finished"] * 2
         assert rest.result() == ["2", "3", "4", "5", "6"]
 
 
@@ -236,7 +236,7 @@ def test_client_works_with_a_site_of_release_0_4(tmp_path: Path) -> None:
             job = client.run(IMAGE, "sh train.sh", upload=project, volumes="data:/v", results="out", **SMALL)
             assert list(job.logs(follow=True)) == ["42"]
             assert [path.read_text() for path in job.wait(TIMEOUT_S).download(into=tmp_path)] == ["42\n"]
-            assert (job.state, job.machines) == ("Completed", [client.machines()[0].name])
+            assert (job.state, job.machines) == ("Finished", [client.machines()[0].name])
             assert (
                 client.run(IMAGE, "true", array=range(1), **SMALL).wait(TIMEOUT_S).tasks()[0].state == "Done"
             )

@@ -25,7 +25,7 @@ from dmsweb.cli.run.follower import LogStreamFollower
 from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.client import answers
 from dmsweb.client.files.results import ResultsDownloader
-from dmsweb.client.waiting import sleep_before_next_poll
+from dmsweb.client.waiting import watch_site
 from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 EXIT_DMS_ERROR = 125  # dms failed, not the command; `exec` uses the same code
@@ -55,7 +55,6 @@ class RunWatcher:
         self.feeder = feeder
         self.session = session
         self.key = key
-        self.began = time.monotonic()
         self.limit = None if timeout_s is None else time.monotonic() + timeout_s
         self.timeout_s = timeout_s
         self.followers: list[LogStreamFollower] = []
@@ -106,21 +105,12 @@ class RunWatcher:
         """Return the deployment when it has ended, or None after the second Ctrl-C."""
         while True:
             try:
-                document = self._poll()
-                if document["status"] in TERMINAL:
-                    return document
-                if self.signal and not self.interrupts:
-                    self.interrupts = 1
-                    self._shut_down()
-                    with suppress(OSError):  # the reader of a pipe may have got the same signal
-                        self._log(f"{signal.Signals(self.signal).name}: shutting it down")
-                if self.limit is not None and time.monotonic() > self.limit and not self.timed_out:
-                    self.timed_out = True
-                    self._log(f"not finished after {self.timeout_s:g} s: shutting it down")
-                    self._shut_down()
-                sleep_before_next_poll(self.began)
-                if self.session.interrupted:
-                    raise KeyboardInterrupt
+                for document in watch_site(self.session, self._poll):
+                    if document["status"] in TERMINAL:
+                        return document
+                    self._shut_down_if_due()
+                    if self.session.interrupted:
+                        raise KeyboardInterrupt
             except KeyboardInterrupt:
                 self.session.interrupted = False
                 self.interrupts += 1
@@ -131,6 +121,17 @@ class RunWatcher:
                     return None
                 self._log("shutting it down; press Ctrl-C again to return without waiting")
                 self._shut_down()
+
+    def _shut_down_if_due(self) -> None:
+        if self.signal and not self.interrupts:
+            self.interrupts = 1
+            self._shut_down()
+            with suppress(OSError):  # the reader of a pipe may have got the same signal
+                self._log(f"{signal.Signals(self.signal).name}: shutting it down")
+        if self.limit is not None and time.monotonic() > self.limit and not self.timed_out:
+            self.timed_out = True
+            self._log(f"not finished after {self.timeout_s:g} s: shutting it down")
+            self._shut_down()
 
     def _poll(self) -> answers.DeploymentDetail:
         document = self.session.deployment(self.key)
