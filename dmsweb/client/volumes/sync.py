@@ -50,7 +50,7 @@ class SyncOptions(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class SyncResult:
-    """What a sync has done. Only a dry run lists its `changes`, each as an action and a path."""
+    """The outcome of a sync. Only a dry run lists its `changes`, each as an action and a path."""
 
     total_bytes: int
     sent_bytes: int
