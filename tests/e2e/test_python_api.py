@@ -240,5 +240,5 @@ def test_client_works_with_a_site_of_release_0_4(tmp_path: Path) -> None:
             assert (
                 client.run(IMAGE, "true", array=range(1), **SMALL).wait(TIMEOUT_S).tasks()[0].state == "Done"
             )
-            with pytest.raises(Refusal, match="On"):
+            with pytest.raises(Refusal, match="nothing was started"):
                 client.run(IMAGE, "true", on=job.machines[0])
