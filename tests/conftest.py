@@ -7,6 +7,7 @@ that ask for no Redis.
 
 from __future__ import annotations
 
+import logging
 import os
 import uuid
 from collections import defaultdict
@@ -57,8 +58,16 @@ OWN_QUERIES = frozenset(
 )
 
 
+class LoggerRegistry(dict):
+    """pytest walks through all loggers before each test, while a fixture's thread may be creating one."""
+
+    def values(self):
+        return self.copy().values()
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Make the settings cheap."""
+    logging.root.manager.loggerDict = LoggerRegistry(logging.root.manager.loggerDict)
     # How long an example takes says how busy the machine is, and nothing of the code.
     # `./dms test` tries the same examples each time, so that it fails for a change and not by chance.
     fixed = {} if tries_all() else {"derandomize": True, "database": None}
