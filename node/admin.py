@@ -28,6 +28,7 @@ from node.models import (
     FirewallRule,
     ForeignContainer,
     Host,
+    IdempotentRequest,
     Image,
     Invitation,
     KeptContainer,
@@ -350,6 +351,13 @@ class SiteSettingsAdmin(ReadOnlyAdmin):
     """The stored settings, which the page Settings changes. Passwords are never shown."""
 
     list_display = ["__str__", "address", "apps_domain", "mail_host", "login_issuer"]
+
+
+@admin.register(IdempotentRequest)
+class IdempotentRequestAdmin(ReadOnlyAdmin):
+    """Requests with an Idempotency-Key, whose repeats get the stored response."""
+
+    list_display = ["path", "caller", "work_id", "created_at"]
 
 
 @admin.register(SeenNonce)

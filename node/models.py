@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded, RecordedRows
 from capabilities.models import Identity
+from node.actors.models import IdempotentRequest as IdempotentRequest
 from node.allowance.models import Allowance as Allowance
 from node.backup.models import BackupRepository as BackupRepository
 from node.backup.models import BackupRun as BackupRun

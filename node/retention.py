@@ -159,6 +159,18 @@ RULES: list[RetentionRule] = [
         per="to",
         most=NUMBERS.notices_max,
     ),
+    MaxAgeRule(
+        model="node.IdempotentRequest",
+        why="one for each change that came with an Idempotency-Key",
+        moment="created_at",
+        kept_s=NUMBERS.idempotency_kept_s,
+    ),
+    MaxCountRule(
+        model="node.IdempotentRequest",
+        why="bounds the keys of a program that sends changes all the time",
+        per="caller",
+        most=NUMBERS.idempotency_keys_max,
+    ),
     CustomSweepRule(
         model="node.SeenNonce",
         why="deleted some minutes after the envelope has expired, once a minute",

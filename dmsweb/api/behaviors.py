@@ -24,7 +24,7 @@ from node.actors.registry import REGISTRY, Behavior
 from node.actors.rules import shapes
 from node.actors.rules.impact import FIELD, build_warning_headers
 from node.pages.api_forms import ApiForm, build_api_url
-from node.pages.rest_actions import invoke_as_rest_caller, read_impact, read_json_body
+from node.pages.rest_actions import invoke_as_rest_caller, read_idempotency_key, read_impact, read_json_body
 
 
 class CatalogueEntry(TypedDict):
@@ -69,7 +69,9 @@ class BehaviorView(APIView):
     def post(self, request: Request, path: str) -> Response:
         """Return the behavior's response with the member names of the original."""
         impact = read_impact(request)
-        response = invoke_as_rest_caller(request, self.path, read_json_body(request), impact).wire()
+        response = invoke_as_rest_caller(
+            request, self.path, read_json_body(request), impact, key=read_idempotency_key(request)
+        ).wire()
         if impact.warnings:
             response[FIELD] = impact.warnings
         return Response(response, headers=build_warning_headers(impact.warnings))

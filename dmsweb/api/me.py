@@ -29,6 +29,7 @@ from node.pages.rest_actions import (
     RequestFields,
     Verbs,
     invoke_as_rest_caller,
+    read_idempotency_key,
     read_json_body,
 )
 
@@ -113,7 +114,9 @@ class ApiTokenViewSet(Verbs, mixins.ListModelMixin):
     @extend_schema(responses={201: TokenMadeSerializer})
     def create(self, request: Request) -> Response:
         """Create a token. The member `token` has its text, which is not stored."""
-        created = invoke_as_rest_caller(request, NEW, read_json_body(request)).wire()
+        created = invoke_as_rest_caller(
+            request, NEW, read_json_body(request), key=read_idempotency_key(request)
+        ).wire()
         body = {"token": created["Token"], "token_key": created["Key"], "name": created["Name"]}
         return Response(body | {"expiry": created.get("ExpiresAt")}, status=201)
 

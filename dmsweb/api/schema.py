@@ -11,6 +11,7 @@ from pydantic.json_schema import models_json_schema
 from capabilities.rules.refusal import ReasonDocument
 from dmsweb.api import uploads
 from dmsweb.api.answers.shapes import RESULT_OF, SCHEMAS
+from dmsweb.api.idempotency import KEY_PARAMETER
 from dmsweb.api.problems import CONTENT_TYPE
 from dmsweb.api.topics import TOPICS, get_api_topic
 from node.actors.impact import WATCHES
@@ -125,6 +126,8 @@ class Operations(AutoSchema):
         # The behavior's own request brings the same definitions into the document.
         body.pop("$defs", None)
         del body["title"]  # several verbs may share a behavior
+        if any(REGISTRY.entries[path].changes for path in command.paths):
+            operation.setdefault("parameters", []).append(KEY_PARAMETER)
         if self._action == "destroy":
             properties = body["properties"].items()
             operation["parameters"] += [
@@ -181,7 +184,10 @@ def add_behaviors(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
 
 
 def _build_operation(entry: Behavior, request: Any, response: Any) -> dict[str, Any]:
-    named = {"parameters": [ENSEMBLE_ID]} if "{id}" in entry.path else {}
+    parameters: list[object] = [ENSEMBLE_ID] if "{id}" in entry.path else []
+    if entry.changes:
+        parameters.append(KEY_PARAMETER)
+    named = {"parameters": parameters} if parameters else {}
     return named | {
         "operationId": entry.path.strip("/").replace("/", "_").replace("{id}", "id"),
         "summary": _extract_summary(entry.doc),

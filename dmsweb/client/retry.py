@@ -3,23 +3,60 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from functools import partial
 from typing import TypeVar
 
 from capabilities.rules.refusal import Refusal
+from node.actors.rules.idempotency import IN_PROGRESS
 
 # Refusals after which the same request may succeed, and for how long it is repeated.
 TRANSIENT_CODES = frozenset(
     {"connection_lost", "timed_out", "unreachable", "connection_refused", "request_timeout"}
 )
 RETRY_TIMEOUT_S = 60.0
+# A lost response says little about the site, so the first repeats follow quickly.
+QUICK_PAUSES_S = (0.0, 0.05, 0.1, 0.2, 0.4)
+GATEWAY_STATUSES = (502, 503, 504)
 Result = TypeVar("Result")
 
 
-def retry_while_unreachable(work: Callable[[], Result], progress: Callable[[], int] = lambda: 0) -> Result:
+def is_response_lost(refusal: Refusal) -> bool:
+    """Return whether the connection broke, or a proxy answered in the site's place. The site's errors have codes."""
+    return refusal.code == "connection_lost" or (
+        refusal.code == "refused" and refusal.status in GATEWAY_STATUSES
+    )
+
+
+def is_transient(refusal: Refusal) -> bool:
+    """Return whether the same request may succeed later."""
+    return refusal.code in TRANSIENT_CODES or is_response_lost(refusal)
+
+
+def retry_lost_response(request: Callable[[], Result]) -> Result:
+    """Send a request that is safe to repeat, and a few more times within a second while its response is lost."""
+    for pause_s in QUICK_PAUSES_S:
+        try:
+            return request()
+        except Refusal as refusal:
+            if not is_response_lost(refusal):
+                raise
+        time.sleep(pause_s)
+    return request()
+
+
+def repeat_keyed_request(request: Callable[[], Result]) -> Result:
+    """Repeat a request with an Idempotency-Key until the site tells its outcome, also across a restart."""
+    return retry_while_unreachable(partial(retry_lost_response, request), also=(IN_PROGRESS, "site_down"))
+
+
+def retry_while_unreachable(
+    work: Callable[[], Result], progress: Callable[[], int] = lambda: 0, *, also: Collection[str] = ()
+) -> Result:
     """Do the work, and again after a pause while the connection is broken or the site restarts.
 
     The patience begins at the first break, and anew at each one before which `progress` has changed.
+    `also` has further codes after which to try again.
     """
     until, pause_s, reached = 0.0, 0.0, -1
     while True:
@@ -28,7 +65,7 @@ def retry_while_unreachable(work: Callable[[], Result], progress: Callable[[], i
         except Refusal as refusal:
             if progress() != reached:
                 until, pause_s, reached = time.monotonic() + RETRY_TIMEOUT_S, 0.5, progress()
-            if refusal.code not in TRANSIENT_CODES or time.monotonic() + pause_s > until:
+            if not (is_transient(refusal) or refusal.code in also) or time.monotonic() + pause_s > until:
                 raise
         time.sleep(pause_s)
         pause_s *= 2

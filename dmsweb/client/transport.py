@@ -5,6 +5,7 @@ It uses urllib3, because httpx would double the time that Python needs to load a
 
 from __future__ import annotations
 
+import secrets
 import ssl
 import threading
 from collections.abc import Iterable, Iterator, Mapping
@@ -34,9 +35,11 @@ from dmsweb.client.connections import (
     locate_authorities,
     translate_http_error,
 )
+from dmsweb.client.retry import is_response_lost, repeat_keyed_request, retry_lost_response
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.home import Home
 from dmsweb.launch.processes.members import list_site_urls
+from node.actors.rules.idempotency import IN_PROGRESS, KEY_HEADER, SUPPORT_HEADER
 from node.actors.rules.impact import ASK, CONFIRM_HEADER
 
 CONNECT_TIMEOUT_S = 5.0
@@ -78,6 +81,8 @@ class Transport:
     home: Home
     pin: str = ""
     _http: PoolManager | None = field(default=None, repr=False)
+    # Whether the last response of the site announced Idempotency-Key; None before the first one.
+    _honours_keys: bool | None = field(default=None, repr=False)
     _lock: threading.Lock = field(default_factory=threading.Lock, repr=False, compare=False)
 
     @classmethod
@@ -157,13 +162,41 @@ class Transport:
         *,
         timeout_s: float | None = None,
         ask_first: bool = False,
+        idempotency_key: str = "",
     ) -> dict[str, Any]:
         """Invoke the behavior `path` with `payload` and return its response. Raises Refusal.
 
-        With `ask_first`, the site refuses a command that affects waiting work.
+        With `ask_first`, the site refuses a command that affects waiting work. If the response is lost, the request
+        is repeated with the same key, by default a random one, unless the site would then carry it out twice.
         """
-        headers = {CONFIRM_HEADER: ASK} if ask_first else None
-        return self.send("POST", path, json=dict(payload), timeout_s=timeout_s, headers=headers)
+        headers = {KEY_HEADER: idempotency_key or secrets.token_urlsafe(24)}
+        if ask_first:
+            headers[CONFIRM_HEADER] = ASK
+        request = partial(self.send, "POST", path, json=dict(payload), timeout_s=timeout_s, headers=headers)
+        try:
+            return request()
+        except Refusal as refusal:
+            # A caller that sets a time limit wants to hear when it has passed.
+            timed_out = refusal.code == "timed_out" and timeout_s is None
+            if not (is_response_lost(refusal) or timed_out or refusal.code == IN_PROGRESS):
+                raise
+            if not self._detect_key_support():
+                if refusal.code == "connection_lost":
+                    refusal.hint = (
+                        "the site may have carried out the request; check that before you try again"
+                    )
+                raise
+        return repeat_keyed_request(request)
+
+    def _detect_key_support(self) -> bool:
+        """Return whether the site honours Idempotency-Key.
+
+        This does not wait for a site that is down: it could return upgraded, without the keys that it ignored before.
+        """
+        if self._honours_keys is None:
+            with suppress(Refusal):
+                self.send("GET", "/", timeout_s=CONNECT_TIMEOUT_S)
+        return bool(self._honours_keys)
 
     def get(self, path: str, **params: Any) -> dict[str, Any]:
         """Return the resource at `path` below /api/v1. Raises Refusal."""
@@ -207,8 +240,11 @@ class Transport:
         timeout_s: float | None,
         headers: Mapping[str, str] | None = None,
     ) -> Any:
-        with self._translate_errors():
-            data = self._open(method, path, params, _build_timeout(timeout_s, body), body, headers).data
+        def fetch() -> bytes:
+            with self._translate_errors():
+                return self._open(method, path, params, _build_timeout(timeout_s, body), body, headers).data
+
+        data = retry_lost_response(fetch) if method == "GET" else fetch()
         try:
             return loads(data)
         except ValueError:
@@ -218,11 +254,18 @@ class Transport:
         self, path: str, *, params: Mapping[str, str] | None = None, body: Iterable[bytes] = (), size: int = 0
     ) -> BaseHTTPResponse:
         """Send a body of `size` bytes, or open a large answer. Raises Refusal."""
-        sent = RequestBody(body, size, "application/octet-stream") if size else None
+        if not size:
+            return self._open_download(path, params, _build_timeout(READ_TIMEOUT_S, None))
+        sent = RequestBody(body, size, "application/octet-stream")
         with self._translate_errors():
-            return self._open(
-                "POST" if size else "GET", path, params, _build_timeout(READ_TIMEOUT_S, sent), sent
-            )
+            return self._open("POST", path, params, _build_timeout(READ_TIMEOUT_S, sent), sent)
+
+    def _open_download(self, path: str, params: Params | None, timeout: Timeout) -> BaseHTTPResponse:
+        def request() -> BaseHTTPResponse:
+            with self._translate_errors():
+                return self._open("GET", path, params, timeout)
+
+        return retry_lost_response(request)
 
     def stream(self, path: str, **params: Any) -> Iterator[bytes]:
         """Yield the chunks of a text stream as they arrive, without a time limit. Raises Refusal."""
@@ -250,8 +293,8 @@ class Transport:
     def _open_stream(self, path: str, params: Params) -> Iterator[BaseHTTPResponse]:
         with self._translate_errors():
             try:
-                with self._open(
-                    "GET", path, params, Timeout(connect=CONNECT_TIMEOUT_S, read=None)
+                with self._open_download(
+                    path, params, Timeout(connect=CONNECT_TIMEOUT_S, read=None)
                 ) as response:
                     yield response
             except ProtocolError:
@@ -298,6 +341,10 @@ class Transport:
             redirect=False,
             preload_content=False,
         )
+        if (
+            response.status < HTTPStatus.BAD_REQUEST or SUPPORT_HEADER in response.headers
+        ):  # not a proxy's error
+            self._honours_keys = SUPPORT_HEADER in response.headers
         if response.status >= HTTPStatus.BAD_REQUEST:
             raise _parse_refusal(response)
         return response

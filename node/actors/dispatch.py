@@ -2,6 +2,7 @@
 
 1. The behavior's own type parses the request; a refusal names every bad field.
 2. The handler runs. Its Refusals pass through unchanged. `impact.py` warns about waiting work that it affects.
+   `idempotency.py` answers a repeated request from its stored response, which is not audited again.
 3. Any other exception is an internal error: the traceback is logged, and the response has the request id.
 4. The audit log gets an entry when the invocation was refused or failed, or when the behavior changes something.
 """
@@ -14,6 +15,7 @@ import logging
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from django.core.serializers.json import DjangoJSONEncoder
@@ -26,6 +28,7 @@ from capabilities.models import AuditEntry
 from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Refusal
 from capabilities.services import record_audit_entry
+from node.actors.idempotency import KeyedInvocation
 from node.actors.impact import watch_impact
 from node.actors.registry import REGISTRY, Behavior, Call
 from node.actors.rules.limits import ConcurrencyLimiter, ConcurrencyLimits
@@ -152,21 +155,32 @@ def _extract_ensemble_id(behavior: Behavior, call: Call, payload: Any) -> str:
     return ensemble_id if isinstance(ensemble_id, str) else ""
 
 
+def _run_handler(behavior: Behavior, call: Call, request: Message) -> Message:
+    if isinstance(request, OnNode) and request.node:
+        call = replace(call, node=node_named(request.node))
+    with watch_impact(behavior.path, call.invoker, call.impact):
+        return behavior.handler(replace(call, path=behavior.path), request)
+
+
 def run_and_audit_handler(
     behavior: Behavior, call: Call, payload: Any, *, token_chain: Iterable[str] = ()
 ) -> Message:
     """Parse, run and record one allowed invocation. Raise Refusal when the request or the handler fails."""
     outcome = AuditEntry.Outcome.ALLOWED
     reason = ""
+    replayed = False
     changes: list[dict[str, Any]] = []
     started_at = time.perf_counter()
     try:
         with record_changes(behavior.changes) as recorder:
             request = parse_request(behavior.request, payload, behavior.path)
-            if isinstance(request, OnNode) and request.node:
-                call = replace(call, node=node_named(request.node))
-            with watch_impact(behavior.path, call.invoker, call.impact):
-                response = behavior.handler(replace(call, path=behavior.path), request)
+            handle = partial(_run_handler, behavior, call, request)
+            if behavior.changes and call.idempotency_key:
+                response, replayed = KeyedInvocation(behavior, call, call.idempotency_key).run_once(
+                    request, handle
+                )
+            else:
+                response = handle()
         changes = recorder.document()
         return response
     except Refusal as refusal:
@@ -196,7 +210,7 @@ def run_and_audit_handler(
                 "%s %s", behavior.path, outcome, extra={"behavior": behavior.path, "source": call.source}
             )
         # Audit after `watch_impact` has exited, so that its rollback cannot discard the entry.
-        if behavior.changes or outcome != AuditEntry.Outcome.ALLOWED:
+        if (behavior.changes and not replayed) or outcome != AuditEntry.Outcome.ALLOWED:
             audit_invocation(
                 call.invoker.did,
                 behavior.path,

@@ -25,6 +25,7 @@ from node.actors.impact import Impact
 from node.actors.refusal_limiter import RefusalLimiter
 from node.actors.registry import Call
 from node.actors.rules.envelope import Envelope
+from node.actors.rules.idempotency import IdempotencyKey
 from node.actors.rules.message import Message
 from node.logger.rules import context
 from node.models import Node
@@ -47,6 +48,7 @@ def invoke(
     node: Node | None = None,
     expires_at: datetime | None = None,
     impact: Impact | None = None,
+    idempotency_key: IdempotencyKey | None = None,
 ) -> Message:
     """Invoke the behavior `path` as `identity` and return its response. Raise Refusal when a check fails."""
     behavior = get_behavior(path)
@@ -76,6 +78,7 @@ def invoke(
         expires_at=expires_at,
         is_root=is_root(identity),
         impact=impact,
+        idempotency_key=idempotency_key,
     )
     return dispatch_invocation(behavior, call, payload, decision)
 

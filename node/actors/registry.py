@@ -17,6 +17,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from node.actors.rules.idempotency import IdempotencyKey
 from node.actors.rules.message import Message
 from node.actors.rules.phrases import Phrase
 
@@ -50,6 +51,7 @@ class Call:
     path: str = ""
     no_reply: bool = False
     impact: Impact | None = None
+    idempotency_key: IdempotencyKey | None = None
 
     @property
     def ensemble_id(self) -> str:

@@ -25,6 +25,7 @@ from capabilities.rules.refusal import Refusal
 from node.actors.dispatch import audit_invocation, get_behavior
 from node.actors.impact import Impact
 from node.actors.invocation import can_invoke, invoke
+from node.actors.rules.idempotency import KEY_HEADER, IdempotencyKey, parse_idempotency_key
 from node.actors.rules.impact import ASK, CONFIRM_HEADER, build_warning_headers
 from node.actors.rules.message import Message
 from node.actors.rules.parsing import parse_request
@@ -58,8 +59,22 @@ def read_impact(request: Request) -> Impact:
     return Impact(ask_first=header == ASK)
 
 
+def read_idempotency_key(request: Request, step: int = 0) -> IdempotencyKey | None:
+    """Return the request's key for the behavior number `step` that it invokes. Raise Refusal for a malformed one."""
+    header = request.headers.get(KEY_HEADER)
+    if header is None:
+        return None
+    content = (request.method, request.path.rstrip("/"), request.query_params.dict(), request.data)
+    return IdempotencyKey(parse_idempotency_key(header), content, step)
+
+
 def invoke_as_rest_caller(
-    request: Request, path: str, payload: RequestFields, impact: Impact | None = None
+    request: Request,
+    path: str,
+    payload: RequestFields,
+    impact: Impact | None = None,
+    *,
+    key: IdempotencyKey | None = None,
 ) -> Message:
     """Invoke a behavior as the caller of a REST request."""
     return invoke(
@@ -69,6 +84,7 @@ def invoke_as_rest_caller(
         source=detect_request_source(request),
         remote_addr=get_caller_address(request),
         impact=impact,
+        idempotency_key=key,
     )
 
 
@@ -157,16 +173,16 @@ class Verbs(viewsets.GenericViewSet[Any]):
         row = self.row() if self.detail else {}
         result: dict[str, Any] = {}
         # A PATCH without members changes nothing, whatever defaults the behavior has.
-        for path, call_fields in (
+        for step, (path, call_fields) in enumerate(
             self.list_behavior_calls(fields) if fields or self.action != "partial_update" else ()
         ):
             names = {
                 name: field.alias or name for name, field in get_behavior(path).request.model_fields.items()
             }
             payload = {names[name]: value for name, value in {**call_fields, **row}.items() if name in names}
-            result |= invoke_as_rest_caller(request, path, payload, impact).model_dump(
-                mode="json", exclude_none=True
-            )
+            result |= invoke_as_rest_caller(
+                request, path, payload, impact, key=read_idempotency_key(request, step)
+            ).model_dump(mode="json", exclude_none=True)
         if self.action == "destroy":
             return Response(status=HTTPStatus.NO_CONTENT)
         if self.detail:

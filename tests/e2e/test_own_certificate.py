@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import hashlib
 import shutil
 import ssl
+from dataclasses import replace
 
 import httpx
 import pytest
 
+from tests.e2e.working import ensemble, onboard_when_free
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
@@ -41,3 +44,25 @@ def test_sites_with_their_own_certificates_join_and_a_changed_one_counts_with_a_
         b.up()
         # Whoever starts says hello with its newest record; then the new certificate is the one that counts.
         wait_for(lambda: not b.json("peers", "ping", did, check=False).get("Error"), timeout_s=90)
+
+
+@pytest.mark.timeout(600)
+def test_laptop_uses_exec_and_ssh_with_a_pinned_certificate(tmp_path):
+    with running_site(TLS) as site:
+        certificate = ssl.PEM_cert_to_DER_cert((site.home / "tls" / "certificate.pem").read_text())
+        link = f"{site.url}#sha256={hashlib.sha256(certificate).hexdigest()}"
+        environment = {"DMS_URL": link, "DMS_TOKEN": site.token, "HOME": str(tmp_path), "no_proxy": "*"}
+        laptop = replace(site, home=tmp_path / "laptop", environment=environment)
+        onboard_when_free(site)
+        tree = ensemble("trap exit TERM; while :; do sleep 1; done")
+        box = site.ask("/dms/node/deployment/new", Ensemble=tree)["EnsembleID"]
+        try:
+            wait_for(lambda: site.read(f"/deployments/{box}/")["status"] == "Running", timeout_s=120)
+            for command in ("exec", "ssh"):
+                assert laptop.cli(command, box, "--", "echo", "inside").stdout == "inside\n"
+                refused = laptop.cli(
+                    "--url", f"{site.url}#sha256={'a' * 64}", command, box, "--", "true", check=False
+                )
+                assert refused.returncode and "intercepts" in refused.stderr
+        finally:
+            site.cli("delete", box, "--stop")

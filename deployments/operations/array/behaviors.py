@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.refusal import Refusal
+from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize
 from deployments.access.sharing.teams import require_permitted_team
 from deployments.lifecycle.array_selectors import arrays_visible_to, get_array
@@ -30,6 +30,7 @@ from deployments.spec.ensemble.document import deserialize_ensemble, serialize_e
 from deployments.submission import gate
 from deployments.submission.compose_file import parse_ensemble_or_compose
 from deployments.submission.submitted_file import SubmittedFile, apply_max_runtime, parse_submitted_file
+from node.actors.idempotency import recovers
 from node.actors.registry import Call, behavior
 from node.machine.rules.instances import to_public_allocation_id
 
@@ -76,6 +77,13 @@ def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayRe
     array = submit_array(
         owner=call.invoker, node=call.node, submitted=submitted, tasks=tasks, options=options, now=call.now
     )
+    return messages.ArrayResponse(array=_serialize_array(array))
+
+
+@recovers(f"{PATH}/new")
+def _recover_array_new(request: messages.NewArrayRequest, work_id: str) -> messages.ArrayResponse:
+    if (array := Array.objects.filter(pk=work_id).first()) is None:
+        raise not_found("array", work_id)
     return messages.ArrayResponse(array=_serialize_array(array))
 
 

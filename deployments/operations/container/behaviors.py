@@ -31,6 +31,7 @@ from deployments.selectors import require_deployment_access
 from deployments.submission import gate
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import parse_submitted_file
+from node.actors.idempotency import recovers
 from node.actors.registry import Call, behavior
 
 
@@ -78,6 +79,14 @@ def container_start(call: Call, request: ContainerStartRequest) -> ContainerStar
         ensemble_id=deployment.pk,
         allocation_id=build_single_allocation_id(deployment.pk, name),
         name=name,
+    )
+
+
+@recovers("/dms/node/container/start")
+def _recover_container_start(request: ContainerStartRequest, work_id: str) -> ContainerStartResponse:
+    name = request.name or derive_container_name(request.image, request.cmd)
+    return ContainerStartResponse(
+        ok=True, ensemble_id=work_id, allocation_id=build_single_allocation_id(work_id, name), name=name
     )
 
 

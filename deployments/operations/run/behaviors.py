@@ -20,6 +20,7 @@ from deployments.storage.dataset.selectors import pin_dataset_versions
 from deployments.submission import gate
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import parse_submitted_file
+from node.actors.idempotency import recovers
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -108,6 +109,11 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
         machines=machines,
     )
     return RunResponse(ensemble_id=created.pk)
+
+
+@recovers("/dms/node/deployment/run")
+def _recover_deployment_run(request: RunRequest, work_id: str) -> RunResponse:
+    return RunResponse(ensemble_id=work_id)
 
 
 def _get_own_deployment(call: Call, key: str) -> Deployment:

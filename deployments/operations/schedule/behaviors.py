@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from deployments.models import Schedule
+from capabilities.rules.refusal import not_found
+from deployments.models import Schedule, ScheduleRun
 from deployments.operations.schedule import messages, services
 from deployments.operations.schedule.draft import build_schedule_draft
 from deployments.operations.schedule.entries import ALL_RUNS, serialize_schedule_run, serialize_schedules
 from deployments.operations.schedule.selectors import get_schedule, list_schedules
 from deployments.rules.sharing import Level
+from node.actors.idempotency import recovers
 from node.actors.registry import Call, behavior
 
 SCHEDULE = "/dms/node/deployment/schedule"
@@ -62,6 +64,13 @@ def schedule_run(call: Call, request: messages.ScheduleRequest) -> messages.RunE
     return serialize_schedule_run(
         services.run_schedule_now(_get_requested_schedule(call, request), call.invoker, call.now)
     )
+
+
+@recovers(f"{SCHEDULE}/run")
+def _recover_schedule_run(request: messages.ScheduleRequest, work_id: str) -> messages.RunEntry:
+    if (run := ScheduleRun.objects.filter(pk=int(work_id)).first()) is None:
+        raise not_found("run", work_id)
+    return serialize_schedule_run(run)
 
 
 @behavior(

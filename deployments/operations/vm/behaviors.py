@@ -32,6 +32,7 @@ from deployments.storage.image.services import VM, add_disk_image, delete_disk_i
 from deployments.submission import gate
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import parse_submitted_file
+from node.actors.idempotency import recovers
 from node.actors.registry import Call, behavior
 from node.hosts.selectors import get_leader_node
 from node.machine.services.ledger import IMAGES
@@ -68,6 +69,12 @@ def vm_start(call: Call, request: VmStartRequest) -> VmStartResponse:
     return VmStartResponse(
         ensemble_id=deployment.pk, allocation_id=build_single_allocation_id(deployment.pk, name)
     )
+
+
+@recovers("/dms/node/vm/start/custom")
+def _recover_vm_start(request: VmStartRequest, work_id: str) -> VmStartResponse:
+    name = request.execution.job_id or VM
+    return VmStartResponse(ensemble_id=work_id, allocation_id=build_single_allocation_id(work_id, name))
 
 
 @behavior(

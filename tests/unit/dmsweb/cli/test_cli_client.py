@@ -134,11 +134,12 @@ def test_a_stream_arrives_at_once_and_says_why_it_broke_off(server, home):
             next(chunks)
 
 
-def test_a_call_without_an_answer_is_not_repeated(server, home):
+def test_call_is_not_repeated_at_a_site_that_ignores_idempotency_keys(server, home):
     client = Transport(server.url, "token", False, home)
     with client.http, pytest.raises(Refusal) as raised:
         client.call("/drop", {})
     assert (raised.value.code, server.dropped) == ("connection_lost", 1)
+    assert "may have carried out" in raised.value.hint
 
 
 def test_calls_share_a_connection_and_arrive_whole(server, home):

@@ -38,6 +38,7 @@ NOT_RECORDED = {
         "delivery",
         "foreigncontainer",
         "host",
+        "idempotentrequest",
         "leadership",
         "networkhost",
         "nodeevent",

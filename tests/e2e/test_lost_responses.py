@@ -1,0 +1,51 @@
+"""The command line behind a proxy that loses every second response."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.e2e.working import IMAGE, column, deploy, ensemble, leave_nothing
+from tests.support.lossy_proxy import run_lossy_proxy
+
+
+@pytest.fixture
+def proxy(site):
+    with run_lossy_proxy(site.url) as running:
+        yield running
+    leave_nothing(site)
+
+
+@pytest.fixture
+def laptop(site, proxy, tmp_path):
+    environment = {"DMS_URL": proxy.url, "DMS_TOKEN": site.token, "no_proxy": "*"}
+    return replace(site, home=tmp_path / "laptop", environment=environment)
+
+
+@pytest.fixture
+def project(tmp_path):
+    folder = tmp_path / "project"
+    folder.mkdir()
+    return folder
+
+
+@pytest.mark.timeout(600)
+def test_fifty_submissions_create_fifty_jobs(site, proxy, laptop, project):
+    # The jobs wait for this one, which spares fifty containers.
+    first = deploy(site, ensemble("trap exit TERM; while :; do sleep 1; done", kind="task"))
+    names = [f"job-{number:02}" for number in range(50)]
+    for name in names:
+        (project / "input").write_text(name)
+        laptop.cli(
+            "run", "--detach", "--after", first, "--name", name, "--upload", str(project), IMAGE, "true"
+        )
+    assert column(site, "SELECT name FROM deployments_deployment WHERE id != ? ORDER BY name", first) == names
+    assert proxy.dropped.count("/api/v1/dms/node/deployment/new") >= len(names) // 2
+    assert "/api/v1/dms/node/deployment/files/add" in proxy.dropped
+
+
+def test_attached_run_returns_its_output_and_results(site, laptop, project, tmp_path):
+    (project / "input").write_text("weights\n")
+    files = ("--upload", str(project), "--results", f"out:{tmp_path / 'out'}")
+    done = laptop.cli("run", "--keep", *files, IMAGE, "sh", "-c", "mkdir -p out; tee out/model <input")
+    assert done.stdout == (tmp_path / "out" / "model").read_text() == "weights\n"
+    assert len(column(site, "SELECT id FROM deployments_deployment")) == 1
