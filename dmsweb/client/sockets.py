@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import ssl
 from typing import Any
 from urllib.parse import urlsplit
 
 from websockets.typing import Origin
 
 from capabilities.rules.refusal import Refusal
+from dmsweb.client.connections import translate_certificate_error
 from dmsweb.client.transport import CONNECT_TIMEOUT_S, Transport
 
 FIRST_WINDOW_BYTES = 65_536
@@ -15,6 +17,8 @@ FIRST_WINDOW_BYTES = 65_536
 
 def build_websocket_refusal(client: Transport, error: Exception) -> Refusal:
     """Return the refusal for a WebSocket that could not be opened."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return translate_certificate_error(error, client.url)
     hint = "a proxy before the site must allow WebSockets below /ws/"
     return Refusal("connection_lost", f"the connection to {client.url} failed: {error}", hint=hint)
 
@@ -26,12 +30,11 @@ def build_websocket_arguments(client: Transport, path: str) -> tuple[str, dict[s
     headers = {"Authorization": f"Bearer {client.token}"}
     if client.local:
         headers["X-Forwarded-Proto"] = "https"
-    trust = client.trust if scheme == "wss" else None
     return f"{scheme}://{parts.netloc}{parts.path}{path}", {
         "origin": Origin(f"{parts.scheme}://{parts.netloc}"),
         "additional_headers": headers,
         "user_agent_header": "dms-cli",
-        "ssl": None if trust is True else trust,  # a secure address has the usual certificates by itself
+        "ssl": client.build_tls_context() if scheme == "wss" else None,
         "compression": None,
         "max_size": None,
         "max_queue": 4,

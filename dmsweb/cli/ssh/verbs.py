@@ -139,7 +139,7 @@ def ssh_config(session: Session, remove: bool, only_print: bool, file: Path | No
     """Change the configuration. The site is not asked."""
     file = (file or _get_ssh_folder() / "config").absolute()
     saved = SavedLogin.load(session.home)
-    if session.url and not remove and (saved is None or saved.url != session.url):
+    if session.url and not remove and (saved is None or not saved.matches_link(session.url)):
         hint = f"{DMS} login {session.url} stores one"
         raise Refusal("no_login", f"an editor needs a stored login at {session.url}", hint=hint)
     try:
