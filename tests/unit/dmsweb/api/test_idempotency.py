@@ -17,13 +17,18 @@ from node.actors.idempotency import RECOVERIES, KeyedInvocation
 from node.models import IdempotentRequest
 from tests.integration.fight import in_threads
 from tests.support.services import wait_for
+from tests.unit.deployments import world
 from tests.unit.dmsweb.api.test_rest_verbs import TASK, Api
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 NEW, NEW_TOKEN = "/dms/node/deployment/new", "/dms/token/new"
+CONTAINER = world.allocation(executor="docker", execution={"type": "docker", "image": "dms.local/base:1"})
 SUBMISSIONS = {
     NEW: (Deployment, {"Ensemble": TASK}),
-    "/dms/node/deployment/run": (Deployment, {"Ensemble": TASK, "Service": "hello"}),
+    "/dms/node/deployment/run": (
+        Deployment,
+        {"Ensemble": world.ensemble({"web": CONTAINER}), "Service": "web"},
+    ),
     "/dms/node/deployment/array/new": (Array, {"Ensemble": TASK, "Indices": "1-3"}),
     "/dms/node/deployment/schedule/run": (ScheduleRun, {"ID": "nightly"}),
     "/dms/node/container/start": (Deployment, {"Image": "dms.local/base:1"}),
@@ -31,8 +36,7 @@ SUBMISSIONS = {
         Deployment,
         {
             "Execution": {
-                "EngineSpec": {"Type": "vm", "Params": {"image": "dms.local/base:1"}},
-                "Resources": {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": {"size": 1}},
+                "EngineSpec": {"Type": "vm", "Params": {"image": "/k/disk.raw"}},
             }
         },
     ),
@@ -75,6 +79,7 @@ def test_repeat_gets_the_first_response_and_another_body_is_refused(people, path
         422,
         "idempotency_key_reused",
     )
+    assert post(Api(people.bob, capabilities=[NEW]), path, ensemble=TASK).status_code == 422
     assert Deployment.objects.count() == 1
     assert post(Api(people.alice), path, ensemble=TASK).status_code == status
     assert Deployment.objects.count() == 2
@@ -132,8 +137,9 @@ def test_slow_request_loses_to_the_repeat_that_took_over(people, monkeypatch, qu
 
 @pytest.mark.parametrize("path", [NEW_TOKEN, "/tokens/"])
 def test_stored_secret_is_encrypted_and_kept_from_weaker_tokens(people, path):
-    first = post(Api(people.bob), path, name="ci").json()
-    assert post(Api(people.bob), path, name="ci").json() == first
+    bob = Api(people.bob)
+    first = post(bob, path, name="ci").json()
+    assert post(bob, path, name="ci").json() == first
     secret = first.get("Token") or first["token"]
     assert secret.encode() not in bytes(IdempotentRequest.objects.get().sealed_response)
     assert post(Api(people.bob, capabilities=[NEW_TOKEN]), path, name="ci").status_code == 422
