@@ -46,6 +46,8 @@ def test_fifty_submissions_create_fifty_jobs(site, proxy, laptop, project):
 def test_attached_run_returns_its_output_and_results(site, laptop, project, tmp_path):
     (project / "input").write_text("weights\n")
     files = ("--upload", str(project), "--results", f"out:{tmp_path / 'out'}")
-    done = laptop.cli("run", "--keep", *files, IMAGE, "sh", "-c", "mkdir -p out; tee out/model <input")
+    done = laptop.cli(
+        "run", "--keep", "--name", "attached", *files, IMAGE, "sh", "-c", "mkdir -p out; tee out/model <input"
+    )
     assert done.stdout == (tmp_path / "out" / "model").read_text() == "weights\n"
-    assert len(column(site, "SELECT id FROM deployments_deployment")) == 1
+    assert len(column(site, "SELECT id FROM deployments_deployment WHERE name = ?", "attached")) == 1
