@@ -56,7 +56,6 @@ from deployments.spec.formats.answers import PublicPort
 from deployments.submission import gate
 from deployments.submission.compose_file import parse_ensemble_or_compose
 from deployments.submission.services import list_submission_warnings, submit_deployment
-from node.actors.idempotency import recovers
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.phrases import ConditionalPhrase
@@ -130,13 +129,6 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         public=[publication.document() for publication in pending_publications]
         or (_list_public_ports(deployment.pk) if any("public" in data for data in notices) else None),
     )
-
-
-@recovers("/dms/node/deployment/new")
-def _recover_deployment_new(
-    request: messages.NewDeploymentRequest, work_id: str
-) -> messages.NewDeploymentResponse:
-    return messages.NewDeploymentResponse(status="OK", ensemble_id=work_id)
 
 
 @behavior(
