@@ -21,7 +21,7 @@ from urllib3.exceptions import HTTPError, LocationParseError, ProtocolError
 from urllib3.util import Url, parse_url
 
 from capabilities.rules.certificate_pins import build_pinned_context, split_pinned_link
-from capabilities.rules.product import DMS, MANAGE
+from capabilities.rules.product import CLIENT_ONLY, DMS, MANAGE
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs import frames
 from deployments.access.logs.frames import Frame
@@ -341,9 +341,8 @@ class Transport:
             redirect=False,
             preload_content=False,
         )
-        if (
-            response.status < HTTPStatus.BAD_REQUEST or SUPPORT_HEADER in response.headers
-        ):  # not a proxy's error
+        # An error without the header may come from a proxy, and says nothing about the site.
+        if response.status < HTTPStatus.BAD_REQUEST or SUPPORT_HEADER in response.headers:
             self._honours_keys = SUPPORT_HEADER in response.headers
         if response.status >= HTTPStatus.BAD_REQUEST:
             raise _parse_refusal(response)
@@ -386,6 +385,9 @@ def _validate_url_and_token(url: str, token: str) -> None:
 
 def build_site_down_refusal(home: Home) -> Refusal:
     """Return the refusal for a verb that needs a running site."""
+    if CLIENT_ONLY:
+        hint = f"run {DMS} login URL, or set DMS_URL and DMS_TOKEN"
+        return Refusal("site_down", "you are not logged in to a site", hint=hint, status=503)
     return Refusal(
         "site_down",
         f"no site runs in {home.root}",

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
 from dmsweb.client import answers
-from dmsweb.client.retry import TRANSIENT_CODES
+from dmsweb.client.retry import GATEWAY_STATUSES, TRANSIENT_CODES
 from dmsweb.client.session import SiteSession
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def watch_site(
 
 def is_outage(refusal: Refusal) -> bool:
     """Return whether the site is away, as during a restart. A proxy then answers in its place."""
-    return refusal.code in TRANSIENT_CODES or refusal.status in (502, 503, 504)
+    return refusal.code in TRANSIENT_CODES or refusal.status in GATEWAY_STATUSES
 
 
 def wait_until_settled(
