@@ -91,12 +91,12 @@ class Numbers(BidNumbers):
     cache_timeout_s: float = 1.0  # after so long without an answer of Redis, a process counts alone
     cache_retry_s: float = 3.0  # and after so long it asks again
     supply_lease_s: float = 10.0  # what a killed process held of a supply returns within so long
-    # Nonces are kept longer than envelopes are valid, because a clock that is set back could make these valid again.
     idempotency_kept_s: float = 86_400.0
     idempotency_keys_max: int = 50_000  # of one caller
     idempotency_wait_s: float = 5.0  # a parallel repeat waits so long for the first response
     idempotency_takeover_s: float = 15.0  # then a repeat finishes a submission that has no response
     idempotency_abandoned_s: float = 300.0  # then the outcome of any other request counts as unknown
+    # Nonces are kept longer than envelopes are valid, because a clock that is set back could make these valid again.
     nonce_kept_after_s: float = 600.0
     audit_request_max_bytes: int = 16_384
     audit_changes_max_bytes: int = 16_384

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from operator import attrgetter
-from typing import Any, ClassVar
+from typing import Any, ClassVar, cast
 
 from drf_spectacular.utils import OpenApiParameter, extend_schema
 from rest_framework import serializers, viewsets
@@ -21,7 +21,7 @@ from node.pages.rest_actions import invoke_as_rest_caller
 from node.pages.rest_fields import NAME_LOOKUP, StateField
 
 FILTERS = [
-    OpenApiParameter(name, field.annotation or str, description=field.description or "")
+    OpenApiParameter(name, cast(Any, field.annotation), description=field.description or "")
     for name, field in PoolRequest.model_fields.items()
 ]
 

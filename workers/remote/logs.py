@@ -192,12 +192,12 @@ def list_pending_remote_logs(now: datetime) -> list[str]:
     """Return the allocations on other sites that have ended recently and whose logs are not stored here."""
     remote = Node.known.exclude(site="").values("pk")
     rows = (
-        Allocation.objects.alias(end_known_at=END_KNOWN_AT)
+        Allocation.objects.alias(known_end=END_KNOWN_AT)
         .filter(
             node__in=remote,
             status__in=states.ALLOCATION_TERMINAL,
             attempt__gt=0,
-            end_known_at__gt=now - timedelta(seconds=NUMBERS.remote_logs_late_s),
+            known_end__gt=now - timedelta(seconds=NUMBERS.remote_logs_late_s),
         )
         .defer("spec")
     )

@@ -303,12 +303,12 @@ def _sanitize_archive(path: Path) -> None:
 def list_pending_remote_results(now: datetime) -> list[str]:
     """Return the allocations on other nodes and sites whose results are not here yet."""
     rows = (
-        Allocation.objects.alias(end_known_at=END_KNOWN_AT)
+        Allocation.objects.alias(known_end=END_KNOWN_AT)
         .filter(
             spec__results__isnull=False,
             status__in=states.ALLOCATION_TERMINAL,
             attempt__gt=0,
-            end_known_at__gt=now - timedelta(seconds=NUMBERS.results_late_s),
+            known_end__gt=now - timedelta(seconds=NUMBERS.results_late_s),
         )
         .exclude(node=local_node())
     )

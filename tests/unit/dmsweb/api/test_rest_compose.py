@@ -130,3 +130,22 @@ def test_a_deployment_called_results_keeps_its_address(people: People) -> None:
     key = bob("post", "deployments/", ensemble=TASK, name="results").json()["id"]
     assert bob("get", "deployments/bob/results/").json()["id"] == key
     assert bob("patch", "deployments/bob/results/", team="").json()["id"] == key
+
+
+@pytest.mark.parametrize(
+    ("path", "fields"),
+    [("deployments", {}), ("arrays", {"indices": "0-1"}), ("schedules", {"when": "@daily"})],
+)
+def test_a_repeated_compose_file_creates_its_work_once(
+    people: People, tmp_path: Path, path: str, fields: dict[str, str]
+) -> None:
+    bob, body = (
+        Api(people.bob),
+        {"ensemble": JOB, "upload": upload_folder(people, tmp_path, {"a": ""}), **fields},
+    )
+    first, second = (
+        bob.client.post(f"/api/v1/{path}/", body, format="json", headers={"Idempotency-Key": "once"})
+        for _ in range(2)
+    )
+    assert (second.status_code, second.json()["id"]) == (201, first.json()["id"])
+    assert bob("get", f"{path}/").json()["total"] == 1
