@@ -819,6 +819,8 @@ class Get(Protocol):
     @overload
     def __call__(self, path: Literal["/allocations/"], **params: object) -> PaginatedAllocationList: ...
     @overload
+    def __call__(self, path: Literal["/arrays/"], **params: object) -> PaginatedArrayList: ...
+    @overload
     def __call__(self, path: Literal["/audit/"], **params: object) -> PaginatedAuditList: ...
     @overload
     def __call__(self, path: Literal["/behaviors/"], **params: object) -> Catalogue: ...
@@ -826,6 +828,8 @@ class Get(Protocol):
     def __call__(self, path: Literal["/bid-requests/"], **params: object) -> PaginatedBidRequestList: ...
     @overload
     def __call__(self, path: Literal["/bids/"], **params: object) -> PaginatedBidList: ...
+    @overload
+    def __call__(self, path: Literal["/datasets/"], **params: object) -> PaginatedDatasetList: ...
     @overload
     def __call__(self, path: Literal["/deployments/"], **params: object) -> PaginatedDeploymentList: ...
     @overload
@@ -840,6 +844,8 @@ class Get(Protocol):
     def __call__(self, path: Literal["/invitations/"], **params: object) -> PaginatedInvitationList: ...
     @overload
     def __call__(self, path: Literal["/jobs/"], **params: object) -> PaginatedJobList: ...
+    @overload
+    def __call__(self, path: Literal["/machines/"], **params: object) -> PaginatedListedMachineList: ...
     @overload
     def __call__(self, path: Literal["/me/"], **params: object) -> Caller: ...
     @overload
@@ -861,6 +867,8 @@ class Get(Protocol):
     @overload
     def __call__(self, path: Literal["/reservations/"], **params: object) -> PaginatedReservationList: ...
     @overload
+    def __call__(self, path: Literal["/schedules/"], **params: object) -> PaginatedScheduleList: ...
+    @overload
     def __call__(self, path: Literal["/secrets/"], **params: object) -> PaginatedSecretList: ...
     @overload
     def __call__(self, path: Literal["/shares/"], **params: object) -> PaginatedShareList: ...
@@ -881,11 +889,15 @@ class Pages(Protocol):
     @overload
     def __call__(self, path: Literal["/allocations/"], **params: object) -> list[Allocation]: ...
     @overload
+    def __call__(self, path: Literal["/arrays/"], **params: object) -> list[Array]: ...
+    @overload
     def __call__(self, path: Literal["/audit/"], **params: object) -> list[Audit]: ...
     @overload
     def __call__(self, path: Literal["/bid-requests/"], **params: object) -> list[BidRequest]: ...
     @overload
     def __call__(self, path: Literal["/bids/"], **params: object) -> list[Bid]: ...
+    @overload
+    def __call__(self, path: Literal["/datasets/"], **params: object) -> list[Dataset]: ...
     @overload
     def __call__(self, path: Literal["/deployments/"], **params: object) -> list[Deployment]: ...
     @overload
@@ -900,6 +912,8 @@ class Pages(Protocol):
     def __call__(self, path: Literal["/invitations/"], **params: object) -> list[Invitation]: ...
     @overload
     def __call__(self, path: Literal["/jobs/"], **params: object) -> list[Job]: ...
+    @overload
+    def __call__(self, path: Literal["/machines/"], **params: object) -> list[ListedMachine]: ...
     @overload
     def __call__(self, path: Literal["/network-hosts/"], **params: object) -> list[NetworkHost]: ...
     @overload
@@ -918,6 +932,8 @@ class Pages(Protocol):
     def __call__(self, path: Literal["/ports/"], **params: object) -> list[Port]: ...
     @overload
     def __call__(self, path: Literal["/reservations/"], **params: object) -> list[Reservation]: ...
+    @overload
+    def __call__(self, path: Literal["/schedules/"], **params: object) -> list[Schedule]: ...
     @overload
     def __call__(self, path: Literal["/secrets/"], **params: object) -> list[Secret]: ...
     @overload
@@ -955,9 +971,11 @@ Amount = TypedDict("Amount", {"Centicores": int, "MemoryBytes": int, "DiskBytes"
 AnswerDocument = TypedDict("AnswerDocument", {"V1": NotRequired[BidBody], "Terms": NotRequired[TermsBody], "Refusal": NotRequired[RefusalBody]})
 AnswersGivenPort = TypedDict("AnswersGivenPort", {"public": int, "private": int, "protocol": str, "address": NotRequired[str]})
 ApiToken = TypedDict("ApiToken", {"token_key": str, "name": NotRequired[str], "created": str, "expiry": str | None, "capabilities": NotRequired[list[str]], "deployment": NotRequired[str]})
+Array = TypedDict("Array", {"id": str, "name": str, "owner_name": str, "status": str, "state": str, "reason": NotRequired[str], "total": int, "waiting": int, "running": NotRequired[int], "done": NotRequired[int], "failed": NotRequired[int], "cancelled": NotRequired[int], "at_once": NotRequired[int], "retries": NotRequired[int], "created_at": str, "ended_at": NotRequired[str | None]})
 ArrayInfoResponse = TypedDict("ArrayInfoResponse", {"Array": ArrayView, "Results": dict[str, list[str]], "Tasks": list[TaskView]})
 ArrayListResponse = TypedDict("ArrayListResponse", {"Arrays": list[ArrayView], "Total": int})
 ArrayResponse = TypedDict("ArrayResponse", {"Array": ArrayView})
+ArrayTask = TypedDict("ArrayTask", {"index": int, "line": str, "values": dict[str, str], "status": str, "tries": int, "exit_code": int | None, "reason": str, "deployment": str, "allocations": list[str], "machine": str})
 ArrayView = TypedDict("ArrayView", {"ID": str, "Name": str, "Owner": str, "State": str, "Reason": str, "Total": int, "Waiting": int, "Running": int, "Done": int, "Failed": int, "Cancelled": int, "AtOnce": int, "Retries": int, "CreatedAt": str, "EndedAt": NotRequired[str]})
 AskedNode = TypedDict("AskedNode", {"NodeID": NotRequired[str], "Executors": NotRequired[list[str]], "Resources": NotRequired[ResourcesDocument], "Location": NotRequired[dict[str, Any]], "PublicPorts": NotRequired[AskedPorts], "GeneralRequirements": NotRequired[dict[str, bool]], "Contracts": NotRequired[dict[str, dict[str, str]]], "Parts": NotRequired[list[ResourcesDocument]], "Peer": NotRequired[str], "Allowances": NotRequired[list[str]], "Platforms": NotRequired[list[str]], "Abilities": NotRequired[list[str]], "MaxRuntime": NotRequired[int]})
 AskedPorts = TypedDict("AskedPorts", {"Static": NotRequired[list[int]], "Dynamic": NotRequired[int]})
@@ -1025,6 +1043,7 @@ CostsResponse = TypedDict("CostsResponse", {"Month": str, "Whole": bool, "Sites"
 Course = TypedDict("Course", {"version": int, "previous": int, "state": str, "moves": list[str], "canary": int, "reason": str, "reasons": list[Reason], "failed": str, "created_at": str, "changed_at": str})
 Cpu = TypedDict("Cpu", {"cores": float})
 CpuDocument = TypedDict("CpuDocument", {"cores": NotRequired[float], "clock_speed": NotRequired[int], "model": NotRequired[str], "vendor": NotRequired[str], "threads": NotRequired[int], "architecture": NotRequired[str], "cache_size": NotRequired[int]})
+Dataset = TypedDict("Dataset", {"id": int, "name": str, "version": int, "owner_name": str, "status": str, "state": str, "note": str, "size_bytes": int, "team": str, "for_site": bool, "lent_machines": bool, "copies": list[str], "created_at": str})
 DatasetItem = TypedDict("DatasetItem", {"ID": int, "Name": str, "Version": int, "OwnerName": str, "State": str, "Note": str, "SizeBytes": int, "Team": str, "Site": bool, "LentMachines": bool, "Copies": list[str], "CreatedAt": str})
 DatasetListResponse = TypedDict("DatasetListResponse", {"Datasets": list[DatasetItem], "Total": int})
 Declared = TypedDict("Declared", {"Deployment": str, "Allocation": str, "Path": str})
@@ -1032,8 +1051,8 @@ DeleteResponse = TypedDict("DeleteResponse", {"OK": bool, "ID": str, "Volumes": 
 DeliverResponse = TypedDict("DeliverResponse", {"Address": str, "Reply": Any})
 DeliveryEntry = TypedDict("DeliveryEntry", {"ID": int, "MessageID": str, "Channel": str, "Title": str, "State": str, "Tries": int, "Answer": str, "TriedAt": NotRequired[str], "DueAt": NotRequired[str]})
 DeliveryListResponse = TypedDict("DeliveryListResponse", {"Deliveries": list[DeliveryEntry], "Total": int})
-Deployment = TypedDict("Deployment", {"id": str, "name": str, "owner": str, "owner_name": str, "orchestrator": str, "site": str, "job_of": str, "version": int, "desired": NotRequired[str], "status": NotRequired[str], "outcome": NotRequired[str], "reason": NotRequired[str], "needed": Needed, "public": list[PublicPort], "machines": list[Machine], "ports": list[AnswersGivenPort], "only_tasks": NotRequired[bool], "attempt": NotRequired[int], "metadata": NotRequired[dict[str, str]], "awaits": bool | None, "asleep_at": str | None, "waits_for_machine": bool | None, "queued_at": str | None, "queue_until": NotRequired[str | None], "queue_place": int | None, "queue_length": int | None, "queue_why": str, "deadline_at": str, "created_at": str, "updated_at": str, "running_at": str | None, "completed_at": str | None})
-DeploymentDetail = TypedDict("DeploymentDetail", {"id": str, "name": str, "owner": str, "owner_name": str, "orchestrator": str, "site": str, "job_of": str, "version": int, "desired": NotRequired[str], "status": NotRequired[str], "outcome": NotRequired[str], "reason": NotRequired[str], "needed": Needed, "public": list[PublicPort], "machines": list[Machine], "ports": list[AnswersGivenPort], "only_tasks": NotRequired[bool], "attempt": NotRequired[int], "metadata": NotRequired[dict[str, str]], "awaits": bool | None, "asleep_at": str | None, "waits_for_machine": bool | None, "queued_at": str | None, "queue_until": NotRequired[str | None], "queue_place": int | None, "queue_length": int | None, "queue_why": str, "deadline_at": str, "created_at": str, "updated_at": str, "running_at": str | None, "completed_at": str | None, "team": str | None, "reasons": NotRequired[list[Reason]], "unreached": list[str], "warnings": list[Doubt], "succession": dict[str, str] | None, "update": Update | None, "source": str, "ensemble": Any, "manifest": Manifest, "machines_allowed": str, "price": TotalDocument})
+Deployment = TypedDict("Deployment", {"id": str, "name": str, "owner": str, "owner_name": str, "orchestrator": str, "site": str, "job_of": str, "version": int, "desired": NotRequired[str], "status": NotRequired[str], "state": str, "outcome": NotRequired[str], "reason": NotRequired[str], "needed": Needed, "public": list[PublicPort], "machines": list[Machine], "ports": list[AnswersGivenPort], "only_tasks": NotRequired[bool], "attempt": NotRequired[int], "metadata": NotRequired[dict[str, str]], "awaits": bool | None, "asleep_at": str | None, "waits_for_machine": bool | None, "queued_at": str | None, "queue_until": NotRequired[str | None], "queue_place": int | None, "queue_length": int | None, "queue_why": str, "deadline_at": str, "created_at": str, "updated_at": str, "running_at": str | None, "completed_at": str | None})
+DeploymentDetail = TypedDict("DeploymentDetail", {"id": str, "name": str, "owner": str, "owner_name": str, "orchestrator": str, "site": str, "job_of": str, "version": int, "desired": NotRequired[str], "status": NotRequired[str], "state": str, "outcome": NotRequired[str], "reason": NotRequired[str], "needed": Needed, "public": list[PublicPort], "machines": list[Machine], "ports": list[AnswersGivenPort], "only_tasks": NotRequired[bool], "attempt": NotRequired[int], "metadata": NotRequired[dict[str, str]], "awaits": bool | None, "asleep_at": str | None, "waits_for_machine": bool | None, "queued_at": str | None, "queue_until": NotRequired[str | None], "queue_place": int | None, "queue_length": int | None, "queue_why": str, "deadline_at": str, "created_at": str, "updated_at": str, "running_at": str | None, "completed_at": str | None, "team": str | None, "reasons": NotRequired[list[Reason]], "unreached": list[str], "warnings": list[Doubt], "succession": dict[str, str] | None, "update": Update | None, "source": str, "ensemble": Any, "manifest": Manifest, "machines_allowed": str, "price": TotalDocument})
 DeploymentInfoResponse = TypedDict("DeploymentInfoResponse", {"ID": str, "Name": str, "Status": str, "Outcome": NotRequired[str], "Unreached": NotRequired[list[str]], "Reason": str, "Reasons": list[Reason], "Manifest": Manifest, "Allocations": list[AllocationView], "Events": list[TimelineEntry], "Logs": NotRequired[dict[str, dict[str, str]]], "Usage": NotRequired[dict[str, AllocationUsage]], "Queue": NotRequired[QueuePlace], "Error": str})
 DeploymentListResponse = TypedDict("DeploymentListResponse", {"Deployments": dict[str, str], "Outcomes": NotRequired[dict[str, str]], "Public": NotRequired[list[str]], "Total": int})
 DeploymentLogsResponse = TypedDict("DeploymentLogsResponse", {"LogsWrittenTo": str, "Error": str, "Stdout": str, "Stderr": str, "Attempts": list[int], "Notices": list[str]})
@@ -1118,6 +1137,8 @@ Line = TypedDict("Line", {"kind": str, "contract": str, "currency": str, "person
 LinkDocument = TypedDict("LinkDocument", {"position": int, "action": str, "issuer": str, "subject": str, "audience": str, "topics": list[str], "capabilities": list[str], "depth": int, "expires": int, "expires_at": str, "key": str, "holds": bool, "faults": list[str]})
 LinkMeasure = TypedDict("LinkMeasure", {"source": NotRequired[str], "target": NotRequired[str], "by": NotRequired[str], "rtt_ms": NotRequired[float | None], "bw_kbps": NotRequired[float | None], "error": NotRequired[str]})
 ListedAccount = TypedDict("ListedAccount", {"Name": str, "DID": str, "Role": str, "Admin": bool, "Active": bool, "MachineUser": str, "Teams": list[str], "LastLogin": NotRequired[str], "Limits": list[str]})
+ListedGpus = TypedDict("ListedGpus", {"name": str, "vram_bytes": int, "free": int, "offered": int, "used_by_owner": int, "faulty": int, "driver": str, "cuda": str, "compute_capability": str})
+ListedMachine = TypedDict("ListedMachine", {"id": str, "name": str, "site": str, "site_name": str, "current": bool, "status": str, "state": str, "why": str, "away_since": str | None, "interruptible": bool, "location": str, "centicores_free": int | None, "centicores": int | None, "memory_free_bytes": int | None, "memory_bytes": int | None, "gpus_free": int, "gpus": list[ListedGpus], "price": str})
 Located = TypedDict("Located", {"from": NotRequired[str], "detail": NotRequired[str], "hint": NotRequired[str], "observers": NotRequired[int], "address": NotRequired[str], "coordinates": NotRequired[list[float]]})
 LogPart = TypedDict("LogPart", {"Data": str, "Cursor": str, "EOF": bool, "Attempts": list[int], "Waited": bool})
 LoggerConfigResponse = TypedDict("LoggerConfigResponse", {"OK": bool, "error": str})
@@ -1166,11 +1187,14 @@ OutgoingResponse = TypedDict("OutgoingResponse", {"Messages": list[OutgoingEntry
 PaginatedAllocationList = TypedDict("PaginatedAllocationList", {"items": list[Allocation], "total": int, "next": str | None})
 PaginatedAllocationSampleList = TypedDict("PaginatedAllocationSampleList", {"items": list[AllocationSample], "total": int, "next": str | None})
 PaginatedApiTokenList = TypedDict("PaginatedApiTokenList", {"items": list[ApiToken], "total": int, "next": str | None})
+PaginatedArrayList = TypedDict("PaginatedArrayList", {"items": list[Array], "total": int, "next": str | None})
+PaginatedArrayTaskList = TypedDict("PaginatedArrayTaskList", {"items": list[ArrayTask], "total": int, "next": str | None})
 PaginatedAttemptList = TypedDict("PaginatedAttemptList", {"items": list[Attempt], "total": int, "next": str | None})
 PaginatedAuditList = TypedDict("PaginatedAuditList", {"items": list[Audit], "total": int, "next": str | None})
 PaginatedBenchmarkList = TypedDict("PaginatedBenchmarkList", {"items": list[Benchmark], "total": int, "next": str | None})
 PaginatedBidList = TypedDict("PaginatedBidList", {"items": list[Bid], "total": int, "next": str | None})
 PaginatedBidRequestList = TypedDict("PaginatedBidRequestList", {"items": list[BidRequest], "total": int, "next": str | None})
+PaginatedDatasetList = TypedDict("PaginatedDatasetList", {"items": list[Dataset], "total": int, "next": str | None})
 PaginatedDeploymentList = TypedDict("PaginatedDeploymentList", {"items": list[Deployment], "total": int, "next": str | None})
 PaginatedEventList = TypedDict("PaginatedEventList", {"items": list[Event], "total": int, "next": str | None})
 PaginatedExecSessionList = TypedDict("PaginatedExecSessionList", {"items": list[ExecSession], "total": int, "next": str | None})
@@ -1179,6 +1203,7 @@ PaginatedGrantList = TypedDict("PaginatedGrantList", {"items": list[Grant], "tot
 PaginatedImageList = TypedDict("PaginatedImageList", {"items": list[Image], "total": int, "next": str | None})
 PaginatedInvitationList = TypedDict("PaginatedInvitationList", {"items": list[Invitation], "total": int, "next": str | None})
 PaginatedJobList = TypedDict("PaginatedJobList", {"items": list[Job], "total": int, "next": str | None})
+PaginatedListedMachineList = TypedDict("PaginatedListedMachineList", {"items": list[ListedMachine], "total": int, "next": str | None})
 PaginatedNetworkHostList = TypedDict("PaginatedNetworkHostList", {"items": list[NetworkHost], "total": int, "next": str | None})
 PaginatedNodeEventList = TypedDict("PaginatedNodeEventList", {"items": list[NodeEvent], "total": int, "next": str | None})
 PaginatedNodeList = TypedDict("PaginatedNodeList", {"items": list[Node], "total": int, "next": str | None})
@@ -1189,6 +1214,7 @@ PaginatedPersonList = TypedDict("PaginatedPersonList", {"items": list[Person], "
 PaginatedPortList = TypedDict("PaginatedPortList", {"items": list[Port], "total": int, "next": str | None})
 PaginatedReservationList = TypedDict("PaginatedReservationList", {"items": list[Reservation], "total": int, "next": str | None})
 PaginatedSampleList = TypedDict("PaginatedSampleList", {"items": list[Sample], "total": int, "next": str | None})
+PaginatedScheduleList = TypedDict("PaginatedScheduleList", {"items": list[Schedule], "total": int, "next": str | None})
 PaginatedSecretList = TypedDict("PaginatedSecretList", {"items": list[Secret], "total": int, "next": str | None})
 PaginatedShareList = TypedDict("PaginatedShareList", {"items": list[Share], "total": int, "next": str | None})
 PaginatedTombstoneList = TypedDict("PaginatedTombstoneList", {"items": list[Tombstone], "total": int, "next": str | None})
@@ -1264,9 +1290,11 @@ RunResponse = TypedDict("RunResponse", {"EnsembleID": str})
 RunningWork = TypedDict("RunningWork", {"ID": str, "Name": str, "Machine": str, "LimitSeconds": NotRequired[float], "Leased": bool})
 Sample = TypedDict("Sample", {"at": NotRequired[str], "cpu_percent": float, "ram_used_bytes": int, "disk_used_bytes": int, "gpus": NotRequired[list[GpuUseDocument]]})
 SampleDocument = TypedDict("SampleDocument", {"allocation": NotRequired[str], "at": NotRequired[str], "attempt": NotRequired[int], "cpu_ns": NotRequired[int | None], "cpu_percent": NotRequired[float | None], "ram_used_bytes": NotRequired[int], "ram_limit_bytes": NotRequired[int | None], "rx_bytes": NotRequired[int | None], "tx_bytes": NotRequired[int | None], "read_bytes": NotRequired[int | None], "written_bytes": NotRequired[int | None], "disk_used_bytes": NotRequired[int | None], "pids": NotRequired[int], "gpus": NotRequired[list[GpuPortion]]})
+Schedule = TypedDict("Schedule", {"id": str, "name": str, "owner_name": str, "team": str, "service": str, "when": str, "time_zone": str, "words": str, "if_running": str, "if_missed": str, "paused": bool, "next_times": list[str], "runs": list[ScheduleRun]})
 ScheduleDeleteResponse = TypedDict("ScheduleDeleteResponse", {"Name": str, "Running": list[str]})
 ScheduleEntry = TypedDict("ScheduleEntry", {"ID": str, "Name": str, "Owner": str, "Team": str, "Service": str, "When": str, "TimeZone": str, "Words": str, "IfRunning": str, "IfMissed": str, "Paused": bool, "Next": list[str], "Runs": list[RunEntry]})
 ScheduleListResponse = TypedDict("ScheduleListResponse", {"Schedules": list[ScheduleEntry], "Total": int})
+ScheduleRun = TypedDict("ScheduleRun", {"due_at": str, "status": str, "state": str, "reason": str, "asked_by": str, "deployment": str, "took_s": float | None})
 ScheduleSetResponse = TypedDict("ScheduleSetResponse", {"Schedule": ScheduleEntry, "Created": bool, "Difference": NotRequired[Difference], "Warnings": list[str]})
 ScoreRow = TypedDict("ScoreRow", {"Score": NotRequired[float], "Standing": NotRequired[str], "Meaning": NotRequired[str], "Reasons": NotRequired[list[HostViewDeed]], "BannedFor": NotRequired[float], "BanReason": NotRequired[str]})
 Secret = TypedDict("Secret", {"id": int, "name": str, "owner": str, "team": str | None, "changed_by": str | None, "changed_at": str, "created_at": str})
