@@ -392,7 +392,13 @@ def deployment_start(
         )
         keys = [row.pk for row in rows]
         started = start_ended_deployment(
-            deployment.pk, keys, now=call.now, deadline_s=request.deadline_s, actor=actor, name=name
+            deployment.pk,
+            keys,
+            now=call.now,
+            deadline_s=request.deadline_s,
+            queue=request.queue,
+            actor=actor,
+            name=name,
         )
         return messages.DeploymentStartResponse(id=deployment.pk, started=started)
     ended = [

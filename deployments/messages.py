@@ -374,6 +374,11 @@ class DeploymentStartRequest(Message):
     deadline_s: float | None = Field(
         None, alias="DeadlineSeconds", gt=0, description="An ended deployment must be Running by then."
     )
+    queue: bool = Field(
+        False,
+        alias="Queue",
+        description="An ended deployment waits if it does not fit now, also at later starts.",
+    )
     agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
 
 

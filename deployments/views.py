@@ -93,7 +93,8 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
     try:
         grant_posted_allowances(request, deployment.owner)
         accept_posted_sites(request)
-        invoke_as_user(request, START, {"ID": deployment.pk, "Agreed": bool(request.POST.get("agreed"))})
+        options = {"Agreed": bool(request.POST.get("agreed")), "Queue": bool(request.POST.get("queue"))}
+        invoke_as_user(request, START, {"ID": deployment.pk, **options})
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
             return render(request, "deployments/start.html", {"it": deployment, "question": refusal.detail})

@@ -112,6 +112,11 @@ def format_qualified_name(owner: Identity | None, name: str) -> str:
     return f"{NOBODY if owner is None else owner.name if owner.user_id else owner.did}/{name}"
 
 
+def format_name_for_viewer(viewer: Identity, owner: Identity, name: str) -> str:
+    """Return `name` for the viewer's own, and `owner/name` for that of somebody else."""
+    return name if owner == viewer else format_qualified_name(owner, name)
+
+
 def _build_ambiguity_refusal(what: str, name: str, owners: Sequence[int | None]) -> Refusal:
     identities = Identity.objects.in_bulk([key for key in owners if key])
     choices = sorted(format_qualified_name(identities[key] if key else None, name) for key in owners)

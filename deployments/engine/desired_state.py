@@ -28,6 +28,7 @@ from deployments.lifecycle.chain.waits import unmount_results
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.placement.bids.services.predecessors import list_pending_predecessors
+from deployments.placement.queue.services.queue import require_queue_capacity
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.references import NameOwners
@@ -210,6 +211,7 @@ def start_ended_deployment(
     now: datetime,
     deadline_s: float | None = None,
     changed: bool = False,
+    queue: bool = False,
 ) -> list[str]:
     """Start an ended deployment again; return the names of the allocations that start.
 
@@ -217,11 +219,13 @@ def start_ended_deployment(
     have completed. A deployment that never took over from its predecessors retries that as a whole.
 
     `changed` means that it has just got a new version. Completed allocations then run again only if that version
-    changes them. A sleeping deployment waits in the queue for capacity.
+    changes them. A sleeping deployment waits in the queue for capacity, and with `queue` any other does.
     """
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=pk)
         _require_startable(deployment)
+        if queue:
+            require_queue_capacity(deployment.orchestrator, deployment.owner)
         owner, ensemble = deployment.owner, load_version_ensemble(deployment.version_id)
         partly = bool(chosen) and deployment.allocations.exclude(pk__in=chosen).exists()
         renew_deployment_waits(deployment, ensemble, partly=partly)
@@ -258,7 +262,7 @@ def start_ended_deployment(
         reopen_deployment(deployment, now + timedelta(seconds=resolve_deadline_s(deadline_s)))
         deployment.predecessors = predecessors
         deployment.attempt += 1  # so that earlier instances belong to no round of this launch
-        deployment.queue_wanted |= deployment.asleep_at is not None
+        deployment.queue_wanted |= queue or deployment.asleep_at is not None
         deployment.queue_until = (
             now + timedelta(seconds=NUMBERS.queue_wait_s) if deployment.queue_wanted else None
         )

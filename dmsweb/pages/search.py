@@ -19,6 +19,7 @@ from capabilities.models import Identity
 from deployments.lifecycle.array_selectors import arrays_visible_to
 from deployments.operations.schedule.selectors import list_schedules
 from deployments.selectors import list_deployments
+from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.secret.selectors import secrets_visible_to
 from deployments.storage.volume.selectors import volumes_visible_to
 from dmsweb.accounts.models import User
@@ -117,7 +118,9 @@ def _search_each_kind(identity: Identity, query: str) -> Iterator[SearchGroup]:
     if can_invoke(identity, "/dms/node/volume/list"):
         hits = [
             SearchHit(volume.name, reverse("volume", args=[volume.pk]), f"on {volume.node.name}")
-            for volume in _list_best_matches(volumes_visible_to(identity), query)
+            for volume in _list_best_matches(
+                volumes_visible_to(identity).exclude(name__in=MANAGED_VOLUMES), query
+            )
         ]
         yield SearchGroup("Volumes", "database", hits, reverse("volumes") + query_string)
     if can_invoke(identity, "/dms/node/deployment/secret/list"):

@@ -11,7 +11,8 @@ let busy = false;
 function show(text, part) {
   line.hidden = false;
   line.classList.toggle("text-bad", part === undefined);
-  line.querySelector("span").textContent = text;
+  const label = line.querySelector("span");
+  if (label.textContent !== text) label.textContent = text; // a screen reader announces every change
   line.querySelector("progress").hidden = part === undefined;
   line.querySelector("progress").value = part ?? 0;
 }
@@ -94,6 +95,7 @@ async function door() {
 
 async function send(entries) {
   const total = entries.reduce((sum, { file }) => sum + (file ? file.size : 0), 0) || 1;
+  const subject = entries.length === 1 ? entries[0].path : `${entries.length} files and folders`;
   const socket = new WebSocket(await door());
   socket.binaryType = "arraybuffer";
   let room = 0;
@@ -128,7 +130,8 @@ async function send(entries) {
       socket.send(chunk);
       room -= chunk.length;
       sent += chunk.length;
-      show(`Uploading ${entries.length === 1 ? entries[0].path : `${entries.length} files and folders`}`, Math.min(1, sent / total));
+      const part = Math.min(1, sent / total);
+      show(`Uploading ${subject}: ${Math.floor(100 * part)} %. Keep this page open.`, part);
     }
     socket.send(JSON.stringify({ eof: true }));
     await ended;
@@ -161,7 +164,9 @@ async function upload(gather) {
 
 for (const id of ["files-input", "files-folder"]) {
   document.getElementById(id).addEventListener("change", ({ target }) => {
-    upload(async () => Array.from(target.files, (file) => ({ path: file.webkitRelativePath || file.name, file })));
+    const entries = Array.from(target.files, (file) => ({ path: file.webkitRelativePath || file.name, file }));
+    target.value = ""; // otherwise choosing the same file after a failure would do nothing
+    upload(async () => entries);
   });
 }
 document.addEventListener("dragover", (event) => {

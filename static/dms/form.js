@@ -92,6 +92,34 @@ function fill(field, value) {
 for (const preset of form.querySelectorAll("[data-when]")) {
   preset.addEventListener("click", () => fill(part("when"), preset.dataset.when));
 }
+
+function suggestMountPath(base) {
+  const taken = Array.from(form.querySelectorAll(".mount-path input"), (input) => input.value);
+  let path = base;
+  for (let number = 2; taken.includes(path); number += 1) path = `${base}${number}`;
+  return path;
+}
+
+// A list of volumes, datasets or earlier jobs always ends with an empty row.
+for (const list of form.querySelectorAll(".mount-rows")) {
+  const emptyRow = list.lastElementChild.cloneNode(true);
+  list.addEventListener("input", ({ target }) => {
+    if (!target.matches(".mount-source") || !target.value) return;
+    const row = target.closest(".mount-row");
+    const { suggestedPath } = list.dataset;
+    if (suggestedPath) row.querySelector("input").value ||= suggestMountPath(suggestedPath);
+    if (row === list.lastElementChild) list.append(emptyRow.cloneNode(true));
+  });
+  list.addEventListener("click", ({ target }) => {
+    const row = target.closest(".mount-remove")?.closest(".mount-row");
+    if (!row) return;
+    if (row === list.lastElementChild) list.append(emptyRow.cloneNode(true));
+    row.remove();
+    list.lastElementChild.querySelector("select").focus();
+    list.dispatchEvent(new Event("input", { bubbles: true }));
+  });
+}
+
 part("compose-file")?.addEventListener("change", async ({ target }) => {
   if (target.files.length) fill(part("source"), await target.files[0].text());
 });

@@ -330,7 +330,7 @@ def test_plan_queue_quota_and_drain_on_pages(live: Site) -> None:
         expect(page.locator("#plan")).to_contain_text("0.9 cores")
         expect(page.locator("#plan")).to_contain_text("here.one needs")
         fine("plan")
-        page.get_by_label("Wait in the queue").check()
+        expect(page.get_by_label("Wait in the queue")).to_be_checked()
         page.get_by_role("button", name="Deploy", exact=True).click()
         head = page.locator("#deployment-head")
         expect(head).to_contain_text("place 1 of 1")

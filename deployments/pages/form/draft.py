@@ -6,6 +6,7 @@ A request from the fields has no text. The server writes it, so no script stands
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
@@ -17,6 +18,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.open.claims import predict_web_addresses
 from deployments.pages.editor import convert_to_ensemble_text
 from deployments.pages.form import rules
+from deployments.pages.form.mounts import DATA_PATH, read_mounts_field
 from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.model import SLEEP_AFTER
 from deployments.spec.ensemble.text.editing import parse_literal_yaml, set_yaml_values, unwrap_ensemble_data
@@ -29,7 +31,14 @@ from deployments.spec.template.compose.renderer import (
 from deployments.spec.template.folder import fetch_template_folder
 from deployments.spec.template.library import FIRST, find_template, load_templates
 from deployments.spec.template.origin import find_template_origin, format_origin_line
-from deployments.spec.template.rules import FOLDER, Kind, Template, extract_template_values, render_template
+from deployments.spec.template.rules import (
+    DATASETS,
+    FOLDER,
+    Kind,
+    Template,
+    extract_template_values,
+    render_template,
+)
 from deployments.submission.compose_file import build_site_numbers
 
 PREFIX = "field-"
@@ -135,6 +144,14 @@ class DeploymentDraft:
         """Return the draft with other values in some fields."""
         return replace(self, values={**self.values, **values})
 
+    def with_data(self, *, dataset: str, volume: str) -> DeploymentDraft:
+        """Return the draft that mounts a dataset or else a volume, if its template can."""
+        if dataset and not self.template.head:
+            return self.with_field_values({DATASETS: shlex.quote(f"{dataset}:{DATA_PATH}")})
+        if volume and (mounts_field := rules.get_first_field_name(self.template, Kind.MOUNTS)):
+            return self.with_field_values({mounts_field: shlex.quote(f"{volume}:{DATA_PATH}")})
+        return self
+
     def without_machine(self) -> DeploymentDraft:
         """Return the draft without a chosen machine."""
         return (
@@ -209,6 +226,11 @@ def read_posted_draft(owner: Identity, data: QueryDict) -> DeploymentDraft:
             "conflict", f"the template {template.name} has just changed", status=409, hint="choose it again"
         )
     values = {key: data.get(PREFIX + key, "") for key in (*template.defaults, FOLDER)}
+    for form_field in template.fields:
+        if form_field.kind is Kind.MOUNTS:
+            values[form_field.name] = read_mounts_field(data, PREFIX + form_field.name)
+    if datasets := read_mounts_field(data, PREFIX + DATASETS):
+        values[DATASETS] = datasets
     size = rules.find_size(template, data.get("size", ""))
     if size:
         values |= rules.build_size_values(template, size)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 from urllib.parse import urlencode
 
@@ -19,8 +19,10 @@ from deployments.pages.editor import convert_to_ensemble_text
 from deployments.pages.examples import load_examples
 from deployments.pages.form import rules
 from deployments.pages.form.array_fields import ARRAY_NEW, ArrayFields
-from deployments.pages.form.draft import FORM, DeploymentDraft, load_site_templates
+from deployments.pages.form.draft import FORM, PREFIX, DeploymentDraft, load_site_templates
 from deployments.pages.form.machine_choices import SizeOffer, resolve_machine_name
+from deployments.pages.form.mounts import MountPicker, build_dataset_picker, build_volume_picker
+from deployments.pages.form.predecessors import list_predecessor_options, preview_waits
 from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
 from deployments.spec.ensemble import parse_ensemble
@@ -29,9 +31,10 @@ from deployments.spec.ensemble.model import Timing
 from deployments.spec.ensemble.parse import has_schedule
 from deployments.spec.template.folder import fetch_template_folder
 from deployments.spec.template.library import FIRST, list_catalogue_cards
-from deployments.spec.template.rules import FOLDER, MORE, Kind, Template, TemplateField
+from deployments.spec.template.rules import DATASETS, FOLDER, MORE, Kind, Template, TemplateField
+from deployments.storage.dataset.selectors import iter_dataset_mounts
 from deployments.storage.secret.selectors import load_usable_secrets
-from deployments.storage.volume.descriptions import list_existing_volume_names
+from deployments.storage.volume.selectors import list_mountable_volumes
 from node.actors.invocation import can_invoke
 from node.models import Peer
 from node.selectors import get_own_site_name
@@ -84,6 +87,7 @@ class FieldRow:
     field: TemplateField
     value: str
     fault: Refusal | None = None
+    picker: MountPicker | None = None
 
 
 def build_summary_context(
@@ -105,13 +109,26 @@ def build_summary_context(
     }
     context |= _build_array_context(options.many, draft)
     context |= _build_schedule_context(options)
-    with suppress(Refusal):
-        arguments = options.words if options.when else [*options.words, "--wait"]
-        context["command"] = rules.format_deploy_command(draft.ensemble(), arguments)
     if not can_invoke(identity, PLAN):
-        return context
+        return context | {"command": _format_command(draft, options)}
     planner = DraftPlanner(identity, options, RecentBids(may_request=may_request))
-    context |= {"summary": planner.summarize(draft), "own_only": planner.own_only}
+    summary = planner.summarize(draft)
+    offers_queue = bool(summary.plan and summary.plan.would_queue) and not options.always_queues
+    context |= {
+        "summary": summary,
+        "own_only": planner.own_only,
+        "offers_queue": offers_queue,
+        "command": _format_command(
+            draft, replace(options, queue=offers_queue and not options.queue_declined)
+        ),
+    }
+    if summary.plan:
+        trial = summary.plan.trial
+        context["datasets"] = list(iter_dataset_mounts(trial.ensemble.allocations.values()))
+        try:
+            context["waits"] = preview_waits(identity, trial.deployment.name, trial.ensemble, options)
+        except Refusal as refusal:
+            context["after_fault"] = refusal
     if draft.mode == FORM:
         places = (
             planner.list_machine_choices(draft)
@@ -124,6 +141,15 @@ def build_summary_context(
             "places": places,
         }
     return context | {"pending": bool(planner.bids.unasked)}
+
+
+def _format_command(draft: DeploymentDraft, options: DeployFormOptions) -> str:
+    """Return the command line that does what the form would; empty while the draft has an error."""
+    arguments = options.words if options.when else [*options.words, "--wait"]
+    try:
+        return rules.format_deploy_command(draft.ensemble(), arguments)
+    except Refusal:
+        return ""
 
 
 def _build_array_context(array_fields: ArrayFields, draft: DeploymentDraft) -> dict[str, object]:
@@ -176,16 +202,29 @@ def build_form_context(
         "scheduling": bool(options.when) or has_schedule(draft.text or ""),
         "choices": CHOICES,
         "start": request.POST.get("start", request.GET.get("start", "")),
-        "and_on": f"&{urlencode({'on': on})}" if (on := draft.pinned or draft.machine) else "",
+        "and_on": _format_kept_query(request, draft),
+        "after_picker": MountPicker.build("after", list_predecessor_options(identity), options.after),
     }
     if draft.mode == FORM:
         context |= _group_field_rows(draft, sent=request.method == "POST") | {
-            "volumes": sorted(list_existing_volume_names(identity))
+            "volumes": sorted({volume.name for volume in list_mountable_volumes(identity)})
         }
+        if not draft.template.head:
+            context["dataset_picker"] = build_dataset_picker(
+                identity, PREFIX + DATASETS, draft.values.get(DATASETS, "")
+            )
     else:
         context |= {"source": draft.text, "examples": load_examples(), "keywords": list_keyword_groups()}
         context["machine_name"] = draft.machine and resolve_machine_name(draft.machine)
     return context | build_summary_context(request, draft, options, may_request=may_request)
+
+
+def _format_kept_query(request: HttpRequest, draft: DeploymentDraft) -> str:
+    """Return the end of a query that keeps the chosen machine and data when the person picks another template."""
+    kept = {"on": draft.pinned or draft.machine} | {
+        key: request.GET.get(key, "") for key in ("dataset", "volume")
+    }
+    return "".join(f"&{urlencode({key: value})}" for key, value in kept.items() if value)
 
 
 def _list_tiles(draft: DeploymentDraft) -> list[TemplateTile]:
@@ -209,9 +248,12 @@ def _group_field_rows(draft: DeploymentDraft, *, sent: bool) -> dict[str, object
     for form_field in template.fields:
         group = "more" if form_field.category == MORE else "files" if form_field.kind in OF_FILES else "first"
         field_error = error if error and error.members.get("field") == form_field.name else None
+        value, picker = draft.values[form_field.name], None
+        if form_field.kind is Kind.MOUNTS:
+            picker = build_volume_picker(draft.owner, PREFIX + form_field.name, value)
         if form_field.name != where:
             groups["amounts" if form_field in amounts else group].append(
-                FieldRow(form_field, draft.values[form_field.name], field_error)
+                FieldRow(form_field, value, field_error, picker)
             )
     in_view = len(groups["first"]) + len(groups["files"]) + bool(amounts) + bool(where)
     secret_field = draft.values.get(rules.get_first_field_name(template, Kind.SECRET))
@@ -220,7 +262,10 @@ def _group_field_rows(draft: DeploymentDraft, *, sent: bool) -> dict[str, object
     return {
         "rows": groups,
         "folder_in_view": folder_in_view,
-        "more_open": changed or draft.secrets or (draft.values.get(FOLDER) and not folder_in_view),
+        "more_open": changed
+        or draft.secrets
+        or draft.values.get(DATASETS)
+        or (draft.values.get(FOLDER) and not folder_in_view),
         "secret_variables": bool(rules.get_first_field_name(template, Kind.VARIABLES)),
         "secret_field": secret_field,
         "secrets_in_view": secret_field is not None,

@@ -26,6 +26,7 @@ class Fit(Enum):
 
     NOW = ("Fits now", "green", "circle-check")
     WAITS = ("Would wait", "orange", "clock")
+    NOT_NOW = ("Does not fit now", "red", "ban")
     NOWHERE = ("Fits no machine", "red", "ban")
     NOT_THERE = ("Does not fit", "grey", "ban")
     OVER_QUOTA = ("Over your quota", "red", "ban")

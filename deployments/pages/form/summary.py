@@ -56,12 +56,19 @@ class DeployFormOptions:
     after: tuple[str, ...] = ()
     any_end: bool = False
     queue: bool = False
+    # The form has offered the queue, and the person has cleared the box.
+    queue_declined: bool = False
     replace: bool = False
     own_machines: bool = False
     when: str = ""
     time_zone: str = ""
     if_running: str = ""
     if_missed: str = ""
+
+    @property
+    def always_queues(self) -> bool:
+        """Whether this kind of work waits for capacity without being asked to."""
+        return bool(self.many or self.after or self.when)
 
     @property
     def schedule_fields(self) -> dict[str, str]:
@@ -191,6 +198,8 @@ class DraftPlanner:
             and Peer.objects.exists()
         ):
             fit = Fit.UNKNOWN
+        if fit is Fit.WAITS and self.options.queue_declined and not self.options.always_queues:
+            fit = Fit.NOT_NOW
         # A machine that was not chosen has nothing to say.
         lines = (
             []
@@ -297,7 +306,8 @@ class DraftPlanner:
                 own_site=bool(submitted.parsed.require_ensemble().edges),
                 name=self.options.name,
                 replace_same=self.options.replace,
-                queue_wanted=self.options.queue,
+                # The box ticks itself, and a plan with it would hide other sites on which the work fits now.
+                queue_wanted=False,
                 machines=Machines.OWN if self.options.own_machines else Machines.ACCEPTED,
                 team=self._team,
                 send=self.bids,

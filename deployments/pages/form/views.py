@@ -24,7 +24,7 @@ from deployments.pages.allowances import (
 )
 from deployments.pages.editor import list_editor_problems
 from deployments.pages.examples import load_examples
-from deployments.pages.form.array_fields import ARRAY_NEW, ArrayFields, read_nonblank_lines
+from deployments.pages.form.array_fields import ARRAY_NEW, ArrayFields
 from deployments.pages.form.draft import (
     FORM,
     TEXT,
@@ -34,6 +34,7 @@ from deployments.pages.form.draft import (
     read_posted_draft,
     start_draft,
 )
+from deployments.pages.form.mounts import read_mount_rows
 from deployments.pages.form.page import (
     NEW,
     PLAN,
@@ -42,6 +43,7 @@ from deployments.pages.form.page import (
     build_form_context,
     build_summary_context,
 )
+from deployments.pages.form.predecessors import format_waits
 from deployments.pages.form.repository import translate_repository
 from deployments.pages.form.summary import DeployFormOptions
 from deployments.placement.consent.rules import CONSENT_NEEDED, Machines
@@ -147,6 +149,7 @@ def _check_missing_secrets(
 def _render_initial_form(request: HttpRequest) -> HttpResponse:
     query, identity = request.GET, get_caller_identity(request)
     draft = start_draft(identity, query.get("template", "")).pin_to_machine(query.get("on", ""))
+    draft = draft.with_data(dataset=query.get("dataset", ""), volume=query.get("volume", ""))
     if again := query.get("again"):
         # A job of another site is only a part of an ensemble, so it cannot be deployed again.
         rows = (
@@ -176,10 +179,17 @@ def _render_initial_form(request: HttpRequest) -> HttpResponse:
         )
         # The copy belongs to no team, so it needs the choice itself to stay on this site.
         stays = bool(resolve_allowed_sites(row.owner, Machines(row.machines), row.team_id).own_only)
+        waits = list(row.waits.select_related("after_owner"))
         return _render_form(
             request,
             draft,
-            DeployFormOptions(name=row.name if runs else "", replace=runs, own_machines=stays),
+            DeployFormOptions(
+                name=row.name if runs else "",
+                replace=runs,
+                own_machines=stays,
+                after=format_waits(identity, waits),
+                any_end=bool(waits) and all(wait.any_end for wait in waits),
+            ),
             outdated=row.pk if newest and not fields else "",
         )
     if key := query.get("schedule"):
@@ -269,9 +279,10 @@ def _read_options(request: HttpRequest) -> DeployFormOptions:
         name="" if form.get("mode") == FORM else form.get("running", ""),
         team=form.get("team", ""),
         many=ArrayFields.from_post(form),
-        after=read_nonblank_lines(form, "after"),
+        after=read_mount_rows(form, "after"),
         any_end=bool(form.get("any_end")),
         queue=bool(form.get("queue")),
+        queue_declined="queue_offered" in form and not form.get("queue"),
         replace=bool(form.get("replace")),
         own_machines=form.get("machines") == Machines.OWN,
         when=form.get("when", request.GET.get("when", "")).strip(),

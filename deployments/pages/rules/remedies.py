@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from deployments.rules.failures import ENDED_BY_PROVIDER, MACHINE_CAUSES, Cause
+from deployments.rules.reasons import ReasonLine, can_waiting_help
 
 CHANGE: Final = "change"
 LOG: Final = "log"
+QUEUE: Final = "queue"
 START: Final = "start"
 
 # The program has ended by itself, and only its log says why.
@@ -34,6 +36,13 @@ _CHANGES: Final[Mapping[str, str]] = {
     Cause.MAX_RUNTIME: "Give it more time",
     Cause.IMAGE_MISSING: "Correct the image",
 }
+
+
+def failed_for_capacity(reasons: Sequence[ReasonLine]) -> bool:
+    """Return whether each part that found no machine could get one later."""
+    # Lines without a machine only summarize the others.
+    refusals = [reason for reason in reasons if reason.get("peer") and reason.get("subject")]
+    return can_waiting_help({reason["subject"] for reason in refusals}, refusals)
 
 
 def choose_remedy(checks: Iterable[str]) -> tuple[str, str]:

@@ -21,7 +21,7 @@ from deployments.lifecycle.array_selectors import arrays_visible_to
 from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import ARRAY_SERIES_PREFIX, Allocation, Array, Deployment, Schedule, WebAddress
 from deployments.pages.detail import DeploymentPage
-from deployments.pages.rules.remedies import CHANGE, LOG, START, choose_remedy
+from deployments.pages.rules.remedies import CHANGE, LOG, QUEUE, START, choose_remedy, failed_for_capacity
 from deployments.pages.tabs.addresses import INFO, build_deployment_urls, build_permalink
 from deployments.rules import states
 from deployments.rules.sharing import Level
@@ -98,7 +98,7 @@ class Tab:
 
 @dataclass(frozen=True, slots=True)
 class SuggestedAction:
-    """The action that a person most likely wants. `kind` is open, results, start, change or log."""
+    """The action that a person most likely wants. `kind` is open, results, start, queue, change or log."""
 
     kind: str
     word: str
@@ -222,6 +222,8 @@ class DeploymentHeader:
         if self.may.logs and self.tab != "logs" and any(row.started_at for row in page.allocations):
             offered[LOG] = SuggestedAction(LOG, "Read the log", "align-left", self._build_log_url())
         if deployment.status == states.FAILED:
+            if self.startable and failed_for_capacity(deployment.reasons):
+                return SuggestedAction(QUEUE, "Wait in the queue", "clock")
             kind, word = choose_remedy(str(reason.get("check", "")) for reason in deployment.reasons)
             if self.changeable:
                 address = self.addresses.reverse_route("deployment-change")

@@ -36,10 +36,11 @@ IMAGE: Final = "image"
 NAMES_SHOWN: Final = 3
 # The value that every form has for an uploaded folder, and the lines that bring it.
 FOLDER: Final = "folder"
-UPLOADED_FOLDER_LINES: Final = re.compile(
-    r"^( +)working_directory: /work\n\1files:\n\1  - \{path: /work, bundle: (\w+), read_only: false\}\n",
-    re.MULTILINE,
-)
+FOLDER_ITEM: Final = re.compile(r"^ +- \{path: /work, bundle: (\w+), read_only: false\}$", re.MULTILINE)
+# The same for datasets, as words of the form `NAME:/path`. No mark can have this name.
+DATASETS: Final = "mounted-datasets"
+DATASET_ITEM: Final = re.compile(r'^ +- (\{"dataset": .*\})$', re.MULTILINE)
+READ_ONLY_SUFFIX: Final = ":ro"
 
 
 class Kind(StrEnum):
@@ -59,7 +60,7 @@ class Kind(StrEnum):
     NODE = "node"
     # Files or folders, as words in a shell.
     PATHS = "paths"
-    # `NAME:/path` for each volume, as words in a shell.
+    # `NAME:/path[:ro]` for each volume, as words in a shell.
     MOUNTS = "mounts"
     # The name of a volume, and that of a secret. The page suggests those that the person has.
     VOLUME = "volume"
@@ -184,8 +185,7 @@ def render_template(template: Template, values: Mapping[str, str]) -> str:
         form_field.name: render_field_value(form_field, values.get(form_field.name, ""))
         for form_field in fields
     }
-    folder = values.get(FOLDER, "") if is_digest(values.get(FOLDER, "")) else ""
-    lines = []
+    lines, has_files = [], False
     for line in _split_lines(template.text):
         names = MARK.findall(line)
         if names and not any(written[name] for name in names):
@@ -193,28 +193,53 @@ def render_template(template: Template, values: Mapping[str, str]) -> str:
         lines.append(
             MARK.sub(lambda mark, line=line: _format_replacement(line, mark, written[mark[1]]), line)  # type: ignore[misc]
         )
-        if folder and line.strip() == "execution:":
-            lines += _format_folder_lines(line, folder)
-            folder = ""
+        if line.strip() == "execution:" and not has_files:
+            lines += _format_file_lines(line, values)
+            has_files = True
     return "\n".join(lines) + "\n"
 
 
-def _format_folder_lines(line: str, digest: str) -> list[str]:
-    """Return the lines that bring an uploaded folder. The page writes the same (static/dms/folder.js)."""
-    pad = " " * (len(line) - len(line.lstrip()) + 2)
-    item = f"{pad}  - {{path: /work, bundle: {digest}, read_only: false}}"
-    return [f"{pad}working_directory: /work", f"{pad}files:", item]
+def _format_file_lines(execution_line: str, values: Mapping[str, str]) -> list[str]:
+    """Return the lines that bring an uploaded folder and datasets. static/dms/folder.js writes a folder alike."""
+    datasets_field = TemplateField(name=DATASETS, label="Datasets")
+    lines, items = [], []
+    if is_digest(digest := values.get(FOLDER, "")):
+        lines.append("working_directory: /work")
+        items.append(f"{{path: /work, bundle: {digest}, read_only: false}}")
+    for word in _split_shell_words(datasets_field, values.get(DATASETS, "")):
+        name, _, path = word.partition(":/")
+        if not (name and path.strip("/")):
+            raise build_value_refusal(
+                datasets_field, word, "the folder at which it is mounted, such as /data"
+            )
+        path = f"/{path.rstrip('/')}"
+        items.append(f'{{"dataset": {_dump_escaped_json(name)}, "path": {_dump_escaped_json(path)}}}')
+    if items:
+        lines += ["files:", *(f"  - {item}" for item in items)]
+    indent = " " * (len(execution_line) - len(execution_line.lstrip()) + 2)
+    return [indent + line for line in lines]
+
+
+def _extract_file_values(template: Template, text: str) -> tuple[str, dict[str, str]]:
+    """Return the text without the lines of `_format_file_lines`, and the values that those stand for."""
+    execution_line = next((line for line in _split_lines(template.text) if line.strip() == "execution:"), "")
+    values = {FOLDER: folder[1]} if (folder := FOLDER_ITEM.search(text)) else {}
+    try:
+        if mounts := [json.loads(unescape_placeholders(item)) for item in DATASET_ITEM.findall(text)]:
+            values[DATASETS] = shlex.join(f"{mount['dataset']}:{mount.get('path')}" for mount in mounts)
+        block = "".join(f"{line}\n" for line in _format_file_lines(execution_line, values))
+    except (ValueError, RecursionError, Refusal):
+        return text, {}
+    return (text.replace(block, "", 1), values) if block in text else (text, {})
 
 
 def extract_template_values(template: Template, text: str) -> dict[str, str] | None:
     """Return the values with which the template yields this text; None if none do.
 
-    They include the digest of a folder that the page has uploaded.
+    They include the digest of a folder that the page has uploaded, and the chosen datasets.
     """
-    text = "\n".join(_split_lines(text)) + "\n"
-    whole, folder = text, UPLOADED_FOLDER_LINES.search(text)
-    if folder:
-        text = text.replace(folder[0], "", 1)
+    whole = "\n".join(_split_lines(text)) + "\n"
+    text, file_values = _extract_file_values(template, whole)
     values = {form_field.name: "0" if form_field.kind is Kind.GPUS else "" for form_field in template.fields}
     text_lines = _split_lines(text)
     at = 0
@@ -232,8 +257,7 @@ def extract_template_values(template: Template, text: str) -> dict[str, str] | N
             if value is None:
                 return None
             values[name] = value
-    if folder:
-        values[FOLDER] = folder[2]
+    values |= file_values
     try:
         return values if render_template(template, values) == whole else None
     except Refusal:
@@ -312,12 +336,14 @@ def _split_shell_words(form_field: TemplateField, value: str) -> list[str]:
 
 
 def _render_mount(form_field: TemplateField, word: str) -> str:
-    name, _, path = word.partition(":")
+    name, _, path = word.removesuffix(READ_ONLY_SUFFIX).partition(":")
     if not name or "/" in name or not path.startswith("/") or ":" in path:
         raise build_value_refusal(
             form_field, word, "the name of a volume and its folder in the container, such as data:/data"
         )
-    return f'{{"type": "local", "src": {_dump_escaped_json(name)}, "mount_destination": {_dump_escaped_json(path)}}}'
+    source, destination = _dump_escaped_json(name), _dump_escaped_json(path)
+    mode = ', "read_only": true' if word.endswith(READ_ONLY_SUFFIX) else ""
+    return f'{{"type": "local", "src": {source}, "mount_destination": {destination}{mode}}}'
 
 
 def _parse_field_value(form_field: TemplateField, written: str) -> str | None:
@@ -341,7 +367,10 @@ def _parse_field_value(form_field: TemplateField, written: str) -> str | None:
         if form_field.kind is Kind.PORT:
             return str(decoded[0])
         if form_field.kind is Kind.MOUNTS and all(isinstance(item, dict) for item in decoded):
-            decoded = [f"{item.get('src')}:{item.get('mount_destination')}" for item in decoded]
+            decoded = [
+                f"{item.get('src')}:{item.get('mount_destination')}{READ_ONLY_SUFFIX if item.get('read_only') else ''}"
+                for item in decoded
+            ]
         if not all(isinstance(word, str) for word in decoded):
             return None
         return "\n".join(decoded) if form_field.kind is Kind.VARIABLES else shlex.join(decoded)

@@ -9,10 +9,12 @@ from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
-from capabilities.people.naming import format_qualified_name
+from capabilities.models import Identity
+from capabilities.people.naming import format_name_for_viewer, format_qualified_name
 from capabilities.services import can_see_all_deployments
+from deployments.models import DatasetVersion
 from deployments.storage.dataset.behaviors import PATH, build_dataset_items
-from deployments.storage.dataset.selectors import versions_visible_to
+from deployments.storage.dataset.selectors import list_mountable_datasets, versions_visible_to
 from deployments.storage.volume.selectors import volumes_visible_to
 from node.actors import invocation
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
@@ -45,10 +47,25 @@ def dataset_list(request: HttpRequest) -> HttpResponse:
     withdraws = [may and (of_all or row.dataset.owner_id == identity.pk) for row in rows]
     context = {
         "listing": listing,
-        "rows": list(zip(build_dataset_items(rows), withdraws, strict=True)),
+        "rows": list(
+            zip(build_dataset_items(rows), withdraws, _list_mount_names(identity, rows), strict=True)
+        ),
         "columns": COLUMNS,
     }
     return render(request, "deployments/datasets.html", context)
+
+
+def _list_mount_names(viewer: Identity, versions: list[DatasetVersion]) -> list[str]:
+    """Return the name by which the form mounts each version; empty where the viewer cannot deploy with it."""
+    mountable = set[int]()
+    if invocation.can_invoke(viewer, "/dms/node/deployment/new"):
+        mountable.update(list_mountable_datasets(viewer).values_list("pk", flat=True))
+    return [
+        f"{format_name_for_viewer(viewer, version.dataset.owner, version.dataset.name)}@{version.number}"
+        if version.dataset_id in mountable and version.state == DatasetVersion.State.READY
+        else ""
+        for version in versions
+    ]
 
 
 @require_POST

@@ -28,7 +28,7 @@ from deployments.selectors import describe_team_share_denial, visible_to
 from deployments.spec.ensemble.document import deserialize_volumes
 from deployments.spec.ensemble.model import AllocationSpec, VolumeSpec
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.formats.bundle import FILES_VOLUME
+from deployments.spec.formats.bundle import FILES_VOLUME, MANAGED_VOLUMES
 from node.machine.rules.resources import Resources
 from node.models import Node, Volume
 from node.selectors import find_onboarded_resources
@@ -53,6 +53,19 @@ def volumes_visible_to(identity: Identity) -> QuerySet[Volume]:
         return rows
     of_teams = shared.filter(deployment__team__in=list_team_ids(identity)).values("pk")
     return rows.filter(Q(owner=identity) | Q(last_allocation__in=of_teams))
+
+
+def list_mountable_volumes(owner: Identity) -> QuerySet[Volume]:
+    """Return the volumes that the owner's deployments can mount by name."""
+    volumes = Volume.objects.filter(
+        owner=owner,
+        deployment_name="",
+        delete_wanted=False,
+        disputed=False,
+        incoming_at=None,
+        missing_at=None,
+    )
+    return volumes.exclude(name__in=MANAGED_VOLUMES)
 
 
 def _explain_denial(identity: Identity, volume: Volume, path: str) -> str:

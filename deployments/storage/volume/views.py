@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
+from django.db.models import Sum
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_POST, require_safe
@@ -12,11 +13,13 @@ from capabilities.caller import get_caller_identity
 from capabilities.models import Identity, Team
 from capabilities.people.services import list_team_ids
 from capabilities.services import can_see_all_deployments
+from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.transfer.services import explain_copy_blocker
 from deployments.storage.volume.remote.selectors import explain_legacy_volume_site
 from deployments.storage.volume.selectors import (
     collect_volume_references,
     find_volume_refusal,
+    list_mountable_volumes,
     list_volume_mounts,
     load_disk_quota,
     volumes_visible_to,
@@ -32,6 +35,7 @@ INFO = "/dms/node/volume/info"
 DELETE = "/dms/node/volume/delete"
 ASSIGN = "/dms/node/volume/assign"
 PUBLISH = "/dms/node/volume/dataset/publish"
+DEPLOY = "/dms/node/deployment/new"
 SORTS = {
     "name": "name",
     "owner": "owner__name",
@@ -54,8 +58,11 @@ def volume_list(request: HttpRequest) -> HttpResponse:
     """Show the volumes that the person may see, with their owners' quotas."""
     require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
+    volumes, shows_internal = volumes_visible_to(identity), "internal" in request.GET
+    # Internal volumes count for the quota, so the page still accounts for their size.
+    internal_bytes = volumes.filter(name__in=MANAGED_VOLUMES).aggregate(total=Sum("used_bytes"))["total"]
     listing = paginate_stored_rows(
-        volumes_visible_to(identity),
+        volumes if shows_internal else volumes.exclude(name__in=MANAGED_VOLUMES),
         request.GET.dict(),
         fields=("name", "owner__name", "node__name"),
         sorts=SORTS,
@@ -68,6 +75,8 @@ def volume_list(request: HttpRequest) -> HttpResponse:
         "listing": listing,
         "rows": [(row, users[row.pk], quotas[row.owner]) for row in rows],
         "columns": COLUMNS,
+        "internal_bytes": internal_bytes,
+        "shows_internal": shows_internal,
     }
     return render(request, "deployments/volumes.html", context)
 
@@ -95,6 +104,9 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
         "may_files": find_volume_refusal(identity, volume.pk) is None
         and not legacy_reason
         and not (volume.missing_at or volume.incoming_at),
+        "internal": volume.name in MANAGED_VOLUMES,
+        "may_mount": invocation.can_invoke(identity, DEPLOY)
+        and list_mountable_volumes(identity).filter(pk=pk).exists(),
         "only_listed": legacy_reason,
         "own": can_manage_volume_backups(identity, volume),
         "backup": volume.snapshots.first(),

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import os
-import posixpath
-from typing import Final
-from urllib.parse import urlsplit
 
 import click
 
@@ -17,8 +14,6 @@ from dmsweb.cli.deployment.volume import volume
 from dmsweb.cli.volume.sync import volume_node_option
 from dmsweb.client.submission import build_machines_field
 from dmsweb.client.volumes.lookup import build_volume_selector, get_or_create_volume
-
-MOUNTED: Final = "/volume"
 
 
 @cli_command(
@@ -69,53 +64,34 @@ def fill(
     yes: bool,
 ) -> None:
     """Deploy the task, print its log, and exit with its exit code."""
-    from deployments.storage.image.rules import FETCH  # they load the model of ensembles
+    from deployments.storage.volume import download  # they load the model of ensembles
     from dmsweb.cli.run.watch import RunWatcher
-    from dmsweb.client.single_task import (
-        ALLOCATION,
-        NODE,
-        SingleTask,
-        dump_escaped_ensemble,
-        resolve_env_options,
-    )
+    from dmsweb.client.single_task import dump_escaped_ensemble, resolve_env_options
 
-    if urlsplit(source).scheme not in ("https", "http", "s3", "hf"):
+    if not source.lower().startswith(download.SOURCE_SCHEMES):
         raise click.UsageError(
             f"{source} has to begin with https://, s3:// or hf://; {DMS} volume sync takes a folder"
         )
-    if endpoint and not endpoint.startswith(("https://", "http://")):
+    if endpoint and not endpoint.startswith(download.WEB_SCHEMES):
         raise click.UsageError(f"--endpoint {endpoint} has to begin with https:// or http://")
     name, _, path = name.partition(":")
-    if posixpath.normpath(path.lstrip("/")).partition("/")[0] == "..":
+    if download.leaves_volume(path):
         raise click.UsageError(f"{path} leads out of the volume; name a folder in it, such as {name}:/raw")
-    options = [
-        *([f"--endpoint={endpoint}"] if endpoint else []),
-        *(f"--include={pattern}" for pattern in include),
-    ]
-    if overwrite:
-        env = (*env, "FETCH_OVERWRITE=1")  # the program of release 0.4 would refuse an unknown option
-    ensemble = SingleTask(
-        executor="docker",
-        image=FETCH,
-        command=["fetch", source, f"{MOUNTED}/{path.lstrip('/')}", *options],
-        cpu=0.25,
-        ram="1GiB",
-        disk="256MiB",
-        environment=[
-            *resolve_env_options(env, (), os.environ),
-            *[f"FETCH_SECRET=${{secret:{secret}}}"] * bool(secret),
-        ],
-        volumes=[f"{name}:{MOUNTED}"],
-        name=f"fill-{name}"[:60],
-    ).build_ensemble()
-    ensemble["allocations"][ALLOCATION]["resources"]["disk"]["limit"] = (
-        "offer"  # nobody knows the size before
+    task = download.VolumeDownload(
+        volume=name,
+        source=source,
+        folder=path,
+        secret=secret,
+        endpoint=endpoint,
+        include=include,
+        environment=resolve_env_options(env, (), os.environ),
+        overwrite=overwrite,
+        no_firewall=no_firewall,
     )
-    ensemble |= {} if no_firewall else {"egress": "internet"}
-    if node:
-        ensemble["nodes"][NODE]["peer"] = get_or_create_volume(
-            session, build_volume_selector(name, None, Node=node)
-        )["Peer"]
+    peer_id = (
+        get_or_create_volume(session, build_volume_selector(name, None, Node=node))["Peer"] if node else ""
+    )
+    ensemble = task.build_ensemble(peer_id)
     request = {"Ensemble": dump_escaped_ensemble(ensemble), **build_machines_field(own=own_machines)}
     key = call_with_price_confirmation(session, "/dms/node/deployment/new", request, yes=yes)["EnsembleID"]
     if detach:

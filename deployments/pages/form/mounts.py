@@ -1,0 +1,126 @@
+"""The rows of the form in which people choose a volume or a dataset, and its folder in the container.
+
+A draft holds mounts as words of the form `NAME:/path`. The rows are another way to edit those words.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from itertools import zip_longest
+from typing import Final, Self
+
+from django.http import QueryDict
+
+from capabilities.models import Identity
+from capabilities.people.naming import format_name_for_viewer
+from deployments.models import DatasetVersion
+from deployments.spec.ensemble.limits import split_shell_command
+from deployments.spec.template.rules import READ_ONLY_SUFFIX
+from deployments.storage.dataset.selectors import list_mountable_datasets
+from deployments.storage.volume.selectors import list_mountable_volumes
+from node.machine.rules.quantities import format_byte_size
+
+DATA_PATH: Final = "/data"
+
+
+@dataclass(frozen=True, slots=True)
+class MountOption:
+    """An entry of a list. Entries with the same `group` stand under that heading."""
+
+    value: str
+    label: str
+    group: str
+    state: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class MountRow:
+    """The choice in one row."""
+
+    source: str = ""
+    path: str = ""
+    read_only: bool = False
+
+    @classmethod
+    def parse(cls, word: str) -> Self:
+        """Read `NAME[:/path[:ro]]`."""
+        source, separator, path = word.partition(":/")
+        return cls(
+            source, separator and f"/{path.removesuffix(READ_ONLY_SUFFIX)}", path.endswith(READ_ONLY_SUFFIX)
+        )
+
+    def __str__(self) -> str:
+        if not self.path:
+            return self.source
+        return f"{self.source}:/{self.path.removeprefix('/')}{READ_ONLY_SUFFIX if self.read_only else ''}"
+
+
+@dataclass(frozen=True, slots=True)
+class MountPicker:
+    """The context of `mount_rows.html`. `typed` is the part of the value that stays in a text field."""
+
+    name: str
+    options: Sequence[MountOption]
+    rows: Sequence[MountRow]
+    typed: str = ""
+
+    @classmethod
+    def build(cls, name: str, options: Sequence[MountOption], words: Iterable[str], typed: str = "") -> Self:
+        """Return a row for each word, and an empty one. A choice that is no longer on offer stays visible."""
+        rows = [MountRow.parse(word) for word in words]
+        unlisted = sorted({row.source for row in rows} - {option.value for option in options})
+        extra_options = [MountOption(source, source, "Chosen earlier") for source in unlisted]
+        return cls(name, [*options, *extra_options], [*rows, MountRow()], typed)
+
+
+def read_mount_rows(data: QueryDict, name: str) -> tuple[str, ...]:
+    """Return the words for the posted rows in which something is chosen."""
+    columns = (data.getlist(f"{name}-{column}") for column in ("source", "path", "mode"))
+    return tuple(
+        str(MountRow(source, path.strip(), mode == "ro"))
+        for source, path, mode in zip_longest(*columns, fillvalue="")
+        if source
+    )
+
+
+def read_mounts_field(data: QueryDict, name: str) -> str:
+    """Return the value of a field of mounts: its rows, and then its text."""
+    return f"{shlex.join(read_mount_rows(data, name))} {data.get(name, '')}".strip()
+
+
+def build_volume_picker(owner: Identity, name: str, value: str) -> MountPicker:
+    """Return rows for the volumes that exist. New ones stay in the text field."""
+    options = {
+        volume.name: MountOption(
+            volume.name, f"{volume.name} · {format_byte_size(volume.used_bytes)}", "Your volumes"
+        )
+        for volume in list_mountable_volumes(owner)
+    }
+    words = _split_words(value)
+    existing = [word for word in words if MountRow.parse(word).source in options]
+    typed = shlex.join(word for word in words if word not in existing) if existing else value
+    return MountPicker.build(name, list(options.values()), existing, typed)
+
+
+def build_dataset_picker(owner: Identity, name: str, value: str) -> MountPicker:
+    """Return rows that offer each version that the person may mount, and the newest one of each dataset."""
+    versions = DatasetVersion.objects.filter(
+        dataset__in=list_mountable_datasets(owner), state=DatasetVersion.State.READY
+    )
+    newest: dict[str, MountOption] = {}
+    fixed = []
+    for version in versions.select_related("dataset__owner").order_by("dataset__name", "dataset", "-number"):
+        dataset = format_name_for_viewer(owner, version.dataset.owner, version.dataset.name)
+        size, numbered = format_byte_size(version.size_bytes), f"{dataset}@{version.number}"
+        newest.setdefault(dataset, MountOption(dataset, f"{dataset} · {size}", "Newest version"))
+        fixed.append(MountOption(numbered, f"{numbered} · {size}", "Fixed version"))
+    return MountPicker.build(name, [*newest.values(), *fixed], _split_words(value))
+
+
+def _split_words(value: str) -> list[str]:
+    try:
+        return split_shell_command(value)
+    except ValueError:
+        return []  # the draft reports this error

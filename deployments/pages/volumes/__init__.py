@@ -1,0 +1,1 @@
+"""The pages that create a volume and bring data into it."""
