@@ -15,14 +15,18 @@ from deployments.pages.form.draft import (
     find_form_draft,
     find_refreshed_draft,
     find_site_template,
-    load_site_templates,
 )
 from deployments.pages.form.rules import get_first_field_name
 from deployments.selectors import visible_to
 from deployments.spec.formats.entries import is_digest
 from deployments.spec.template.catalogue import TemplateCard
 from deployments.spec.template.folder import fetch_template_folder
-from deployments.spec.template.library import list_template_cards, search_template_cards
+from deployments.spec.template.library import (
+    add_verdicts,
+    complete_templates,
+    list_template_cards,
+    search_template_cards,
+)
 from deployments.spec.template.rules import FOLDER, Kind, Template, summarize_template_names
 from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import Call, behavior
@@ -117,11 +121,10 @@ def templates_list(call: Call, request: TemplatesRequest) -> TemplatesResponse:
         return TemplatesResponse(
             templates=[_build_template_view(TemplateCard.from_template(template), template)]
         )
-    local_templates, matches = (
-        load_site_templates(),
-        search_template_cards(list_template_cards(fetch_template_folder()), request.search),
-    )
-    group_cards = (card for card in matches if request.group.lower() in ("", card.group))
+    folder = fetch_template_folder()
+    matches = search_template_cards(list_template_cards(folder), request.search)
+    group_cards = add_verdicts(folder, [card for card in matches if card.is_in_group(request.group)])
+    local_templates = complete_templates(folder, (card.name for card in group_cards))
     return TemplatesResponse(
         templates=[_build_template_view(card, local_templates.get(card.name)) for card in group_cards]
     )

@@ -15,7 +15,12 @@ from deployments.access.browse.responses import SANDBOX_CSP
 from deployments.pages.form.page import ICONS
 from deployments.spec.template.catalogue import LOGO_TYPES
 from deployments.spec.template.folder import fetch_template_folder
-from deployments.spec.template.library import find_logo_file, list_template_cards, search_template_cards
+from deployments.spec.template.library import (
+    add_verdicts,
+    find_logo_file,
+    list_template_cards,
+    search_template_cards,
+)
 
 CARDS_A_PAGE: Final = 48
 
@@ -25,15 +30,18 @@ CARDS_A_PAGE: Final = 48
 def gallery(request: HttpRequest) -> HttpResponse:
     """Show the templates that match a search, by groups."""
     search, group = request.GET.get("q", "")[:200], request.GET.get("group", "")
-    matches = search_template_cards(list_template_cards(fetch_template_folder()), search)
-    shown = [(card, ICONS.get(card.name, "box")) for card in matches if group in ("", card.group)]
+    folder = fetch_template_folder()
+    matches = search_template_cards(list_template_cards(folder), search)
+    shown = [card for card in matches if card.is_in_group(group)]
+    page = Paginator(shown, CARDS_A_PAGE).get_page(request.GET.get("page"))
     context = {
         "search": search,
         "group": group,
-        "groups": sorted(Counter(card.group for card in matches).items()),
+        "groups": sorted(Counter(card.category for card in matches).items()),
         "total": len(matches),
         "on": request.GET.get("on", ""),
-        "page": Paginator(shown, CARDS_A_PAGE).get_page(request.GET.get("page")),
+        "page": page,
+        "cards": [(card, ICONS.get(card.name, "box")) for card in add_verdicts(folder, list(page))],
     }
     return render(request, "deployments/gallery.html", context)
 

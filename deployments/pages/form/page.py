@@ -230,10 +230,10 @@ def _format_kept_query(request: HttpRequest, draft: DeploymentDraft) -> str:
 def _list_tiles(draft: DeploymentDraft) -> list[TemplateTile]:
     """Return all templates. The chosen one is among the first, which are in view."""
     order = {name: number for number, name in enumerate(ICONS)}
-    ordered = sorted(
-        load_site_templates().values(), key=lambda template: order.get(template.name, len(order))
-    )
-    ordered += [draft.template] if draft.template.catalogue else []
+    templates = load_site_templates()
+    if draft.template.head:
+        templates[draft.template.name] = draft.template
+    ordered = sorted(templates.values(), key=lambda template: order.get(template.name, len(order)))
     if draft.template in ordered[TILES:]:
         ordered.remove(draft.template)
         ordered.insert(TILES - 1, draft.template)

@@ -6,12 +6,13 @@ import hashlib
 import posixpath
 import re
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from pydantic import TypeAdapter
 
+from deployments.spec.template.categories import OTHER, find_category
 from deployments.spec.template.compose.form import build_compose_template
 from deployments.spec.template.compose.header import TemplateHeader, parse_template_header, strip_unprintable
 from deployments.spec.template.compose.renderer import TemplateAssessment, assess_template
@@ -30,7 +31,6 @@ LOGO_TYPES: Final = {
     ".webp": "image/webp",
     ".ico": "image/x-icon",
 }
-OTHER: Final = "other"
 # Returns a file of the repository; None if there is none, or it is too large.
 Reader = Callable[[str], bytes | None]
 
@@ -51,6 +51,11 @@ class TemplateCard:
     @classmethod
     def from_template(cls, template: Template, logo: str = "") -> TemplateCard:
         """Return the card of a template."""
+        return replace(cls.from_outline(template), logo=logo, verdict=assess_template(template))
+
+    @classmethod
+    def from_outline(cls, template: Template) -> TemplateCard:
+        """Return the card without its verdict, which needs a translation of the file."""
         return cls(
             name=template.name,
             title=template.title,
@@ -58,9 +63,16 @@ class TemplateCard:
             group=template.group or (OTHER if template.catalogue else "this site"),
             tags=template.head.tags if template.head else (),
             catalogue=template.catalogue,
-            logo=logo,
-            verdict=assess_template(template),
         )
+
+    @property
+    def category(self) -> str:
+        """Its place in the gallery. Only the site's own templates can add a category."""
+        return find_category(self.group) or (OTHER if self.catalogue else self.group)
+
+    def is_in_group(self, group: str) -> bool:
+        """Say whether a filter matches: an empty one, its category, or the group that it declares."""
+        return group.lower() in ("", self.category, self.group)
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.template import catalogue
 from deployments.spec.template.catalogue import SIZE_MAX, TemplateCard
-from deployments.spec.template.compose.form import build_compose_template
+from deployments.spec.template.compose.form import build_compose_outline, build_compose_template
 from deployments.spec.template.rules import Template, parse_template
+from deployments.spec.template.site_index import load_index_entries
 
 logger = logging.getLogger(__name__)
 BUILT_IN_FOLDER: Final = Path(__file__).resolve().parents[3] / "examples" / "templates"
@@ -27,7 +29,8 @@ FIRST: Final = "container"
 def load_templates(site_folder: Path) -> dict[str, Template]:
     """Return the templates by name, but no catalogues.
 
-    One of the site, below `site_folder`, replaces ours of its name.
+    One of the site, below `site_folder`, replaces ours of its name. Compose files come without their fields, which
+    `find_template` and `complete_templates` add.
     """
     by_name: dict[str, Template] = {}
     for folder in (
@@ -40,11 +43,28 @@ def load_templates(site_folder: Path) -> dict[str, Template]:
 
 
 def list_template_cards(site_folder: Path) -> list[TemplateCard]:
-    """Return all templates for a list. Those of catalogues come last."""
+    """Return all templates for a list. Those of catalogues come last. See also `add_verdicts`."""
     return [
-        *map(TemplateCard.from_template, load_templates(site_folder).values()),
+        *map(TemplateCard.from_outline, load_templates(site_folder).values()),
         *list_catalogue_cards(site_folder),
     ]
+
+
+def add_verdicts(site_folder: Path, cards: Sequence[TemplateCard]) -> list[TemplateCard]:
+    """Return the cards with the verdicts of the site's own compose files. Pass only those that a list shows."""
+    entries = load_index_entries(site_folder, load_templates(site_folder), (card.name for card in cards))
+    return [
+        replace(card, verdict=entries[card.name].verdict) if card.name in entries else card for card in cards
+    ]
+
+
+def complete_templates(site_folder: Path, names: Iterable[str]) -> dict[str, Template]:
+    """Return what `load_templates` does, with the fields of the compose files among `names`."""
+    templates = load_templates(site_folder)
+    entries = load_index_entries(site_folder, templates, names)
+    return templates | {
+        name: replace(templates[name], fields=entry.fields) for name, entry in entries.items()
+    }
 
 
 def list_catalogue_cards(site_folder: Path) -> list[TemplateCard]:
@@ -74,7 +94,7 @@ def find_template(site_folder: Path, name: str) -> Template | None:
     """Return a template. That of a catalogue is `CATALOGUE/NAME`, and also `NAME` while no other has that name."""
     if "/" not in name:
         if (local := load_templates(site_folder).get(name)) or not name:
-            return local
+            return build_compose_template(name, local.text) if local and local.head else local
         matching_names = [
             card.name for card in list_catalogue_cards(site_folder) if card.name.endswith(f"/{name}")
         ]
@@ -117,7 +137,7 @@ def _iter_compose_templates(folder: Path) -> Iterator[Template]:
             logger.warning("the template %s is left out: %s", file, error)
             continue
         if catalogue.is_compose(text):
-            yield build_compose_template(file.stem, text)
+            yield build_compose_outline(file.stem, text)
 
 
 def read_template(form: Path) -> Template:

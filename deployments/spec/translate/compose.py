@@ -73,6 +73,9 @@ class Dialect(Protocol):
     def adjust(self, service: ComposeService, notes: TranslationNotes) -> None:
         """Change a service that has been read."""
 
+    def resize_services(self, services: Sequence[ComposeService]) -> None:
+        """Change what the services reserve, after all have been read."""
+
 
 def find_compose_service_names(source: str | bytes) -> list[str] | None:
     """Return the names of a compose file's services; None for other text. An ensemble has allocations."""
@@ -357,6 +360,8 @@ def _read_services(
         if service.replicas == 0:
             notes.record_difference(path, mark, "0 copies are asked for: the service is left out")
         services.append(service)
+    if dialect:
+        dialect.resize_services(services)
     share_builds(service.execution for service in services)
     # Services that name a built image now repeat its build.
     sizes = accumulate(service.replicas * estimate_min_yaml_bytes(service.execution) for service in services)

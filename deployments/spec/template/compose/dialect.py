@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import abc
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -14,6 +15,7 @@ from deployments.spec.ensemble.workload.files import FILES
 from deployments.spec.ensemble.workload.model import EXPOSE
 from deployments.spec.formats.paths import normalize_from_root
 from deployments.spec.template.compose.commands import move_secrets_to_variables
+from deployments.spec.template.compose.size import distribute_size
 from deployments.spec.template.compose.variables import MAGIC_PREFIX, TemplateVariables, extract_service_nodes
 from deployments.spec.translate.naming import derive_allocation_name
 from deployments.spec.translate.notes import EXTENSION_KEY, TranslationNotes
@@ -38,6 +40,7 @@ class TemplateDialect:
     foreign: bool
     peer: str
     opens_ports: bool
+    size: dict[str, str]
     files: dict[str, str] = field(default_factory=dict)
 
     def document(self, root: Mapping, notes: TranslationNotes) -> Mapping:
@@ -101,6 +104,10 @@ class TemplateDialect:
             service.execution[EXPOSE] = sorted({*exposed, *service.execution.get(EXPOSE, ())})
         if self.peer:
             service.place = replace(service.place, wishes={**service.place.wishes, "peer": self.peer})
+
+    def resize_services(self, services: abc.Sequence[ComposeService]) -> None:
+        """Give each service its share of the chosen size."""
+        distribute_size(services, self.size)
 
     def _add_variables(self, service: ComposeService) -> None:
         """Add the variables that the service's scripts name, and the generated ones that it uses.

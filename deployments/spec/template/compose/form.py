@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
@@ -26,20 +27,26 @@ def build_compose_template(
     stem: str, text: str, catalogue: str = "", commit: str = "", *, coolify: bool = False
 ) -> Template:
     """Return the template of a compose file. One that cannot be read has few fields, and `filled` says why."""
-    head, survey = parse_template_header(text), TemplateVariables()
+    survey = TemplateVariables()
     with suppress(Refusal):
         survey = scan_template_variables(text)
+    fields = tuple(_iter_fields(stem, survey, foreign=bool(catalogue), coolify=coolify))
+    return replace(
+        build_compose_outline(stem, text, catalogue), fields=fields, commit=commit, coolify=coolify
+    )
+
+
+def build_compose_outline(stem: str, text: str, catalogue: str = "") -> Template:
+    """Return the template without its fields. This reads only the first comments, and parses no YAML."""
+    head = parse_template_header(text)
     return Template(
         name=f"{catalogue}/{stem}" if catalogue else stem,
         title=head.title or stem[:1].upper() + stem[1:].replace("-", " "),
         about=head.slogan,
         text=text,
-        fields=tuple(_iter_fields(stem, survey, foreign=bool(catalogue), coolify=coolify)),
         group=head.group,
         head=head,
         catalogue=catalogue,
-        commit=commit,
-        coolify=coolify,
     )
 
 
@@ -69,6 +76,7 @@ def _iter_fields(
         description="Its volumes, passwords and web addresses belong to this name.",
     )
     yield TemplateField(name=NODE, label="Where", kind=Kind.NODE)
+    yield from survey.size_fields
     if survey.has_ports:
         yield TemplateField(
             name=PORTS,

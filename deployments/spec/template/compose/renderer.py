@@ -107,6 +107,10 @@ def render_compose_template(
         foreign=foreign,
         peer=values[form.NODE],
         opens_ports=values.get(form.PORTS) == form.OPEN,
+        size={
+            field.name: render_field_value(field, values[field.name] or field.default)
+            for field in survey.size_fields
+        },
     )
     translation = translate_compose(
         template.text,

@@ -20,6 +20,8 @@ from deployments.spec.template.compose.header import (
     parse_template_header,
     strip_unprintable,
 )
+from deployments.spec.template.compose.size import iter_size_fields
+from deployments.spec.template.rules import TemplateField
 from deployments.spec.translate.environment import read_environment_entries
 from deployments.spec.translate.naming import derive_allocation_name
 from deployments.spec.translate.notes import ComposeSection, TranslationNotes
@@ -68,6 +70,7 @@ class TemplateVariables:
     settings: dict[str, SettingVariable] = field(default_factory=dict)
     used: dict[str, dict[str, None]] = field(default_factory=dict)
     has_ports: bool = False
+    size_fields: tuple[TemplateField, ...] = ()
 
     @property
     def web_ports(self) -> list[WebPort]:
@@ -136,6 +139,7 @@ def _scan_variables(root: Tree, services: dict[str, Mapping], main_port: int) ->
     uses += (VariableUse(text) for text in _iter_secret_sources(root))
     names = dict.fromkeys(use.name for use in uses)
     notes.charge_limit(TEMPLATE_VARIABLES, len(names) + len(services), "", root.mark)
+    survey.size_fields = tuple(iter_size_fields(services.values()))
     survey.generated = [name for name in names if _is_generated(name)]
     survey.addresses = _resolve_address_variables(services, environments, survey.used, main_port)
     if len(survey.web_ports) > CLAIMS_MAX:

@@ -14,9 +14,11 @@ from django.test import Client
 from capabilities.rules.refusal import Refusal
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.models import Access, Deployment, Secret, WebAddress
+from deployments.spec.template.compose.renderer import assess_template
 from deployments.spec.template.compose.variables import scan_template_variables
 from deployments.spec.template.library import SITE_TEMPLATES_FOLDER, find_template
 from deployments.spec.template.services import TemplateRepository, add_template_source
+from deployments.spec.template.site_index import INDEX_FILE
 from deployments.storage.secret.services import load_secret_values
 from dmsweb.accounts.services import create_user
 from tests.support.catalogue import FILES, NOTES, NOTES_FILE, commit
@@ -202,7 +204,7 @@ def test_the_words_and_the_logo_of_a_catalogue_stay_inert() -> None:
     ada = person()
     for page in (ada.get(GALLERY, {"q": "DIARY keeps"}).text, ada.get(NEW, {"template": "apps/notes"}).text):
         assert "&lt;b&gt;notes" in page and "<b>notes" not in page and "javascript:" not in page
-    [(card, _)] = ada.get(GALLERY, {"q": "diary"}).context["page"]
+    [(card, _)] = ada.get(GALLERY, {"q": "diary"}).context["cards"]
     assert "default-src 'none'; sandbox" in ada.get(f"{GALLERY}apps/{card.logo}")["Content-Security-Policy"]
     for path in ("apps/minio.svg", "apps/notes.yaml", "../notes.svg", "apps/%00.svg"):
         assert ada.get(GALLERY + path).status_code in (400, 404)
@@ -226,3 +228,63 @@ def test_a_compose_file_in_the_home_is_a_template_of_the_site() -> None:
     assert "Our diary" in ada.get(NEW).text
     assert ada.post(NEW, FORM | {"template": "diary"}).status_code == 302
     assert "egress: none" in Deployment.objects.get().source
+
+
+def count_parses(action: Callable[[], object]) -> int:
+    """Count the compose files that a new process would parse."""
+    scan_template_variables.cache_clear()
+    assess_template.cache_clear()
+    action()
+    return scan_template_variables.cache_info().misses
+
+
+def test_lists_parse_a_file_of_the_home_once_and_only_when_they_show_it() -> None:
+    folder, ada = settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER), person()
+    for number in range(60):
+        (folder / f"own{number}.yaml").write_text(f"# category: lab\nservices:\n  a: {{image: a{number}}}\n")
+
+    def open_gallery():
+        return ada.get(GALLERY, {"group": "lab"})
+
+    def list_templates():
+        return call(ada, "list/templates", Group="lab")["Templates"]
+
+    assert count_parses(lambda: ada.get(NEW)) == 0
+    assert count_parses(lambda: ada.get(NEW, {"template": "own7"})) == 1
+    assert ada.get(NEW, {"template": "own7"}).context["tiles"][-1].template.name == "own7"
+    assert [count_parses(action) for action in (open_gallery, list_templates) * 2] == [48, 12, 0, 0]
+    assert list_templates()[:1] == call(ada, "list/templates", Name="own0")["Templates"]
+
+    (folder / "own0.yaml").write_text("# category: lab\nservices:\n  a: {image: a, privileged: true}\n")
+    (folder / "own1.yaml").unlink()
+    assert count_parses(open_gallery) == 1
+    assert "Needs an allowance" in open_gallery().text
+    assert len(list_templates()) == 59
+
+
+@pytest.mark.parametrize("damage", [Path.mkdir, Path.touch])
+def test_the_gallery_works_with_an_unwritable_or_corrupt_index(damage) -> None:
+    folder = settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER)
+    (folder / "own0.yaml").write_text("services:\n  a: {image: a, privileged: true}\n")
+    damage(folder / INDEX_FILE)
+    assert "Needs an allowance" in person().get(GALLERY, {"q": "own0"}).text
+
+
+def test_the_gallery_merges_groups_and_programs_still_filter_by_the_declared_one(add) -> None:
+    groups = ("Mail", "email", "messaging", "knitting")
+    add({f"templates/compose/{group}.yaml": NOTES.replace("Writing", group) for group in groups})
+    ada = person()
+    shown = ada.get(GALLERY, {"q": "diary"}).context["groups"]
+    assert shown == [("communication", 3), ("other", 1), ("productivity", 1)]
+    assert len(ada.get(GALLERY, {"group": "communication"}).context["cards"]) == 3
+    assert [row["Group"] for row in call(ada, "list/templates", Group="mail")["Templates"]] == ["mail"]
+
+
+def test_a_chosen_size_survives_an_update() -> None:
+    ada = person()
+    assert 'id="size-small"' in ada.get(NEW, {"template": "apps/notes"}).text
+    assert "512MiB" in text_for(ada)
+    assert ada.post(NEW, FORM | {"size": "small"}).status_code == 302
+    assert "2048MiB" in Deployment.objects.get().source
+    assert "2048MiB" in text_for(ada, update=True)
+    assert "Memory" in call(ada, "plan/template", 400, Name="notes", Values={"ram": "nan"})["detail"]

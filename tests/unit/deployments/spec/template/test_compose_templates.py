@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import AddressClaim
 from deployments.spec.ensemble import limits, parse_ensemble, secrets
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.text.editing import parse_literal_yaml
 from deployments.spec.ensemble.text.placeholders import protect_secret_references
 from deployments.spec.template.compose.commands import wrap_in_shell
 from deployments.spec.template.compose.form import build_compose_template
@@ -289,3 +290,19 @@ def test_a_generated_value_has_the_form_that_its_name_says() -> None:
     for kind, form in forms.items():
         assert re.fullmatch(form, generate_secret_value(f"generated.app.{kind}_A", Random(1)))
     assert len(base64.b64decode(generate_secret_value("generated.app.REALBASE64_64_A", Random(1)))) == 64
+
+
+@pytest.mark.parametrize(
+    ("web", "values", "expected"),
+    [
+        ({}, {}, ["512MiB", "512MiB"]),
+        ({}, {"ram": ""}, ["512MiB", "512MiB"]),
+        ({}, {"ram": "0.0625", "cores": "0.05", "disk": "0"}, ["64MiB", "64MiB"]),
+        ({"scale": 3}, {"ram": "8"}, ["2048MiB", "2048MiB"]),
+        ({"mem_limit": "${MEMORY:-100m}"}, {}, ["100MiB", "512MiB"]),
+    ],
+)
+def test_services_without_an_amount_share_the_size(web, values, expected) -> None:
+    allocations = parse_literal_yaml(text_of(compose(web=web, db={}), **values))["allocations"]
+    assert [allocations[name]["resources"]["ram"]["size"] for name in ("web", "db")] == expected
+    assert allocations["db"]["resources"]["ram"]["limit"] == "offer"
