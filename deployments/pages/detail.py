@@ -44,6 +44,7 @@ from deployments.rules.events import EventKind
 from deployments.selectors import list_placement_warnings
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.manifest import Manifest
+from deployments.storage.secret.reveal import GeneratedSecretRow, GeneratedSecrets
 from deployments.storage.volume.unnamed import list_cascading_volumes
 from node.capability.rules.money import HourlyTotal
 from node.machine.services.kept_containers import build_kept_size_expression
@@ -84,6 +85,11 @@ class DeploymentPage:
         self._query = query or {}
         self.kind = self._query.get("event", "")
         self._names = SiteNames()
+
+    @cached_property
+    def generated_secrets(self) -> list[GeneratedSecretRow]:
+        """The generated secrets of its containers, without their values."""
+        return GeneratedSecrets(self.deployment).list_rows()
 
     @cached_property
     def allocations(self) -> list[Allocation]:

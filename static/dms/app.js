@@ -87,14 +87,16 @@ function open(dialog, about, value) {
   dialog.showModal();
 }
 
+window.dmsCopy = async (button, text) => {
+  await copy(text);
+  button.classList.add("copied");
+  say("Copied");
+  setTimeout(() => button.classList.remove("copied"), 1500);
+};
+
 document.addEventListener("click", async (event) => {
   const button = event.target.closest("[data-copy]");
-  if (button) {
-    await copy(button.dataset.copy);
-    button.classList.add("copied");
-    say("Copied");
-    setTimeout(() => button.classList.remove("copied"), 1500);
-  }
+  if (button) await window.dmsCopy(button, button.dataset.copy);
   const opener = event.target.closest("[data-open]");
   if (opener) open(document.getElementById(opener.dataset.open), opener.dataset.fill, opener.dataset.value);
   if (event.target.closest("[data-close]")) event.target.closest("dialog")?.close();

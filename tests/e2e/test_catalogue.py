@@ -37,6 +37,17 @@ def test_an_app_keeps_its_password_and_its_address_over_a_newer_commit(
         url = page.locator("#summary dt:text-is('Address') + dd").inner_text()
         page.get_by_role("button", name="Deploy", exact=True).click()
         reached(site, shown_deployment(page), "Running")
+        login = page.locator("#logins output")
+        page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+        page.get_by_role("button", name="Copy PASSWORD_ADMIN").click()
+        expect(page.locator("#said")).to_have_text("Copied")
+        copied = page.evaluate("navigator.clipboard.readText()")
+        assert copied not in page.content()
+        page.get_by_role("button", name="Show PASSWORD_ADMIN").click()
+        expect(login).to_have_text(copied)
+        assert window.violations() == []
+        page.get_by_role("button", name="Hide PASSWORD_ADMIN").click()
+        assert copied not in page.content()
         page.goto(url)
         expect(page.locator("body")).to_have_text(f"ahoy, first at {url}")
 
@@ -49,4 +60,4 @@ def test_an_app_keeps_its_password_and_its_address_over_a_newer_commit(
     stored, given = site.cli(
         "exec", "notes", "--", "sh", "-c", "cat /data/password; echo $SERVICE_PASSWORD_ADMIN"
     ).stdout.split()
-    assert stored == given and len(given) == 32
+    assert stored == given == copied and len(given) == 32

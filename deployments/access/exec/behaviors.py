@@ -1,11 +1,13 @@
-"""Behaviors that run a command inside an allocation, or connect from there. They return tickets for WebSockets."""
+"""Behaviors that need the right to a terminal: run a command, connect from an allocation, show a generated secret."""
 
 from __future__ import annotations
 
 from pydantic import Field
 
+from capabilities.models import AuditEntry
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.services import authorize
 from deployments.access import worker_interfaces
 from deployments.access.exec.messages import ExecOptions
 from deployments.access.exec.services import EXEC, create_exec_session
@@ -18,7 +20,9 @@ from deployments.operations.sleep.services import wake_and_require_running
 from deployments.rules import states
 from deployments.rules.browsing import CHANGING
 from deployments.rules.sharing import Level
-from deployments.selectors import get_allocation
+from deployments.selectors import deployment_get, get_allocation
+from deployments.storage.secret.reveal import GeneratedSecrets
+from node.actors.dispatch import audit_invocation, build_unauthorized_refusal
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -98,6 +102,48 @@ def allocation_connect(call: Call, request: ConnectRequest) -> OpenResponse:
     _require_login(call)
     _require_reachable(call, allocation)
     return issue_port_ticket(call, allocation, request.port, "/ws/port/", host=request.host)
+
+
+class SecretRevealRequest(Message):
+    """A deployment, and a generated secret that its containers have received."""
+
+    ensemble_id: str = Field(alias="EnsembleID")
+    name: str = Field(alias="Name", max_length=100, description="Such as generated.shop.PASSWORD_DB.")
+
+
+class SecretRevealResponse(Message):
+    """The value of a generated secret."""
+
+    secret: str = Field(alias="Secret", repr=False)
+
+
+# Without `changes`, no response is stored for a repeated request. The handler therefore audits its own success.
+@behavior(
+    f"{EXEC}/secret",
+    request=SecretRevealRequest,
+    response=SecretRevealResponse,
+    audit="show the secret {Name} of {EnsembleID:deployment}",
+    share=Level.USE,
+)
+def reveal_secret(call: Call, request: SecretRevealRequest) -> SecretRevealResponse:
+    """Return a generated secret of a deployment to somebody who may open its terminal. Each call is audited."""
+    decision = authorize(call.invoker, EXEC)
+    if not decision.allowed:
+        raise build_unauthorized_refusal(str(call.invoker), EXEC, decision.why)
+    deployment = deployment_get(call.invoker, request.ensemble_id, EXEC)
+    if call.source == "peer":
+        detail = "the reply to a signed message never contains a readable secret"
+        raise Refusal("exec_needs_login", detail, status=409, hint="use a login or an API token of this site")
+    value = GeneratedSecrets(deployment).reveal_value(request.name)
+    audit_invocation(
+        call.invoker.did,
+        call.path,
+        AuditEntry.Outcome.ALLOWED,
+        call,
+        payload={"EnsembleID": deployment.pk, "Name": request.name},
+        token_chain=decision.token_keys,
+    )
+    return SecretRevealResponse(secret=value)
 
 
 def _require_reachable(call: Call, allocation: Allocation) -> None:

@@ -12,7 +12,14 @@ from deployments.models.allocation import Allocation
 
 
 class Secret(Recorded):
-    """A named value of a person or of a team. Nothing returns the value except the start of a container."""
+    """A named value of a person or of a team. Containers get it; people can read it only if the site generated it."""
+
+    class Origin(models.TextChoices):
+        """Where a value came from. Releases before 0.5 did not record that."""
+
+        UNKNOWN = "unknown"
+        PERSON = "person"
+        GENERATED = "generated"
 
     name = models.CharField(max_length=100)
     owner = models.ForeignKey(
@@ -25,6 +32,14 @@ class Secret(Recorded):
     )
     team = models.ForeignKey(Team, null=True, blank=True, on_delete=models.CASCADE, related_name="secrets")
     sealed = models.BinaryField(help_text="Value and seed of its stand-ins, encrypted under the site's key.")
+    origin = models.CharField(
+        max_length=9,
+        choices=Origin.choices,
+        default=Origin.UNKNOWN.value,
+        db_default=Origin.UNKNOWN.value,
+        editable=False,
+        help_text="Where its present value came from.",
+    )
     changed_by = models.ForeignKey(
         Identity, null=True, blank=True, editable=False, on_delete=models.SET_NULL, related_name="+"
     )

@@ -1,1 +1,1 @@
-"""Secrets: named values of a person or a team that containers get, and that nobody reads back."""
+"""Secrets: named values of a person or a team that containers get. Only generated ones can be read back."""

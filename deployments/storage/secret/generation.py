@@ -32,6 +32,6 @@ def generate_missing_secrets(deployment: Deployment, ensemble: Ensemble, now: da
             value = generate_signed_token(name, load_secret_values(owner, [signer])[signer].data, now)
         else:
             value = generate_secret_value(name, SystemRandom())
-        store_secret(name, value.encode(), owner=owner, team=None, by=owner, replaces=False)
+        store_secret(name, value.encode(), owner=owner, team=None, by=owner, generated=True)
     if missing:
         record_timeline_event(deployment, EventKind.NOTICE, f"new secrets: {', '.join(sorted(missing))}")

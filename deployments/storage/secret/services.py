@@ -71,9 +71,18 @@ SecretValues = Mapping[str, SecretValue]
 
 
 def store_secret(
-    name: str, data: bytes, *, owner: Identity | None, team: Team | None, by: Identity, replaces: bool = True
+    name: str,
+    data: bytes,
+    *,
+    owner: Identity | None,
+    team: Team | None,
+    by: Identity,
+    generated: bool = False,
 ) -> tuple[Secret, bool]:
-    """Store a secret of a person or a team, and return it with whether it is new. Raises Refusal."""
+    """Store a secret of a person or a team, and return it with whether it is new. Raises Refusal.
+
+    A `generated` value never replaces an existing one.
+    """
     if not NAME.fullmatch(name):
         raise _build_invalid_refusal(
             "Name", f"{name[:60]!r} is no name of a secret", "letters, digits, _, - and dots"
@@ -94,12 +103,13 @@ def store_secret(
             hint=f"delete one that nobody uses: {DMS} secret list",
         )
     sealed = custody.seal_secret(os.urandom(SEED_BYTES) + data, PURPOSE)
-    store = Secret.objects.update_or_create if replaces else Secret.objects.get_or_create
+    store = Secret.objects.get_or_create if generated else Secret.objects.update_or_create
+    origin = Secret.Origin.GENERATED if generated else Secret.Origin.PERSON
     return store(
         owner=owner,
         team=team,
         name=name,
-        defaults={"sealed": sealed, "changed_by": by, "changed_at": timezone.now()},
+        defaults={"sealed": sealed, "origin": origin, "changed_by": by, "changed_at": timezone.now()},
     )
 
 
@@ -120,11 +130,13 @@ def load_secret_values(
         )
     rows = {name: usable.found[name].pk for name in names}
     sealed = dict(Secret.objects.filter(pk__in=rows.values()).values_list("pk", "sealed"))
-    values = {}
-    for name, key in rows.items():
-        opened = custody.unseal_secret(bytes(sealed[key]), PURPOSE)
-        values[name] = SecretValue(opened[SEED_BYTES:], opened[:SEED_BYTES])
-    return values
+    return {name: unseal_stored_secret(sealed[key]) for name, key in rows.items()}
+
+
+def unseal_stored_secret(sealed: bytes | memoryview) -> SecretValue:
+    """Return the value in `Secret.sealed`."""
+    opened = custody.unseal_secret(bytes(sealed), PURPOSE)
+    return SecretValue(opened[SEED_BYTES:], opened[:SEED_BYTES])
 
 
 def _explain_missing(name: str, usable: UsableSecrets, path: str) -> Reason:
