@@ -28,7 +28,7 @@ INDEX_FILE: Final = ".index.json"
 
 @dataclass(frozen=True, slots=True)
 class IndexEntry:
-    """What lists show of a template, and only parsing it reveals."""
+    """The facts about a template that lists show, and that only parsing reveals."""
 
     fields: tuple[TemplateField, ...]
     verdict: TemplateAssessment
