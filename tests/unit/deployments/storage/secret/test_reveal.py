@@ -89,7 +89,8 @@ def test_a_value_that_a_person_sets_is_never_shown(place: Place, app: App) -> No
     app.assert_denied("a person has set")
     app.start()
     app.assert_denied("a person has set")
-    assert "data-login=" not in app.load_page()
+    page = app.load_page()
+    assert "data-login=" not in page and "Not shown: a person" in page
     deploy_app(place, using(NAME)).assert_denied("a person has set")
 
 
