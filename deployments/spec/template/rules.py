@@ -409,7 +409,7 @@ def _parse_number(form_field: TemplateField, value: str) -> float:
 
 
 def _format_number(number: float) -> str:
-    return str(int(number)) if number.is_integer() else str(number)
+    return str(int(number)) if float(number).is_integer() else str(number)
 
 
 def build_value_refusal(form_field: TemplateField, value: str, expected: str) -> Refusal:
