@@ -302,6 +302,7 @@ def clear_rights_cache(identity: Identity) -> None:
     if "_remembers" in identity.__dict__:
         identity.__dict__["_remembers"] = None
         identity.__dict__.pop("_teams", None)
+        identity.__dict__.pop("_memberships", None)
         identity.__dict__.pop("_shared", None)
 
 

@@ -6,6 +6,7 @@ from django.urls import path
 
 from deployments import views
 from deployments.lifecycle.allocation import views as allocation_views
+from deployments.pages.actions.views import ROUTES as SELECTION_ROUTES
 from deployments.pages.arrays.views import ROUTES as OF_ARRAYS
 from deployments.pages.change import views as change_views
 from deployments.pages.change.move_view import deployment_move
@@ -42,6 +43,7 @@ urlpatterns = [
     path("new/apps/<str:catalogue>/<str:name>", gallery.logo, name="template-logo"),
     path("templates/", template_add, name="template-add"),
     *OF_ARRAYS,
+    *SELECTION_ROUTES,
     path("<str:pk>/stats/", allocation_views.deployment_stats, name="deployment-stats"),
     path("<str:pk>/stats/series/", allocation_views.deployment_series, name="deployment-series"),
     path("<str:pk>/update/", change_views.deployment_update, name="deployment-update"),

@@ -10,6 +10,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
+from deployments.pages.actions.rows import build_row_actions
 from deployments.pages.allowances import grant_posted_allowances
 from deployments.pages.listing import COLUMNS, get_origin_choices, load_deployment_listing
 from deployments.pages.schedules import list_schedule_lines
@@ -38,8 +39,12 @@ def deployment_list(request: HttpRequest) -> HttpResponse:
     require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
     schedules, more_schedules = list_schedule_lines(identity, request.GET.dict())
+    listing = load_deployment_listing(identity, request.GET.dict())
+    row_actions = build_row_actions(identity, listing.rows)
     context = {
-        "listing": load_deployment_listing(identity, request.GET.dict()),
+        "listing": listing,
+        "row_actions": row_actions,
+        "selects": any(actions.selectable for actions in row_actions.values()),
         "schedules": schedules,
         "more_schedules": more_schedules,
         "origins": get_origin_choices(identity),

@@ -70,13 +70,20 @@ def resolve_identity(key: str, hint: str) -> Identity:
     return matches[0]
 
 
+def _load_team_memberships(identity: Identity) -> dict[int, TeamMembership]:
+    """Return the identity's memberships by team, read once per request as in `list_team_ids`."""
+    memberships: dict[int, TeamMembership] | None = identity.__dict__.get("_memberships")
+    if memberships is None:
+        rows = TeamMembership.objects.filter(identity=identity).select_related("role", "team__organisation")
+        memberships = {row.team_id: row for row in rows}
+        if "_remembers" in identity.__dict__:
+            identity.__dict__["_memberships"] = memberships
+    return memberships
+
+
 def describe_team_denial(identity: Identity, team_id: int, path: str) -> str:
     """Return why the identity's role in the team does not allow `path`; empty if it does."""
-    row = (
-        TeamMembership.objects.filter(identity=identity, team_id=team_id)
-        .select_related("role", "team__organisation")
-        .first()
-    )
+    row = _load_team_memberships(identity).get(team_id)
     if row is None:
         return f"it belongs to a team of which {identity} is not a member"
     if covered(tuple(row.role.capabilities), [path]):

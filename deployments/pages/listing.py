@@ -34,7 +34,7 @@ PLACES_SHOWN = 3
 COLUMNS_READ = (
     *("name", "status", "outcome", "reason", "desired", "demand", "site", "orchestrator_id"),
     *("created_at", "queued_at", "awaits", "waits_for_machine", "asleep_at", "off_hours_at", "running_at"),
-    *("team_id", "owner__name", "owner__did"),
+    *("team_id", "team_level", "owner__name", "owner__did"),
 )
 FILTER_PARAMETERS = ("q", "status", "owner", "site")
 # The filter by orchestrator: deployments that other sites orchestrate are jobs here.
@@ -192,7 +192,7 @@ def build_deployment_rows(deployments: list[Deployment]) -> list[DeploymentRow]:
         .values("deployment_id", "ensemble_node", "node__name", "node__site", "status")
         .annotate(count=Count("pk"))
     )
-    lost_parts = load_lost_parts(keys)
+    lost_parts = load_lost_parts([line["deployment_id"] for line in grouped if line["node__site"]])
     for line in grouped:
         if line["status"] == "running" and (line["deployment_id"], line["node__site"]) in lost_parts:
             line["status"] = "lost"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from django.contrib.auth.decorators import login_required
-from django.db.models import Case, When
+from django.db.models import Case, Q, When
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.views.decorators.http import require_safe
@@ -14,6 +14,7 @@ from capabilities.caller import get_caller_identity
 from capabilities.people.join_requests import list_managed_join_requests
 from deployments.lifecycle.array_selectors import arrays_visible_to
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment
+from deployments.pages.actions.rows import build_row_actions
 from deployments.pages.arrays.lines import ArrayLine, count_arrays_by_state, list_array_lines
 from deployments.pages.listing import (
     DeploymentRow,
@@ -63,6 +64,12 @@ def overview(request: HttpRequest) -> HttpResponse:
     others = {line.deployment for line in lines} - set(unfinished)
     rows = build_deployment_rows([*unfinished, *others])
     table: list[DeploymentRow | ArrayLine] = [*rows[: len(unfinished)], *newest]
+    table = sorted(table, key=_build_sort_key, reverse=True)[:SHOWN]
+    counted_arrays = arrays.filter(Q(ended_at=None) | Q(state=states.ArrayState.FAILED))
+    counted = Deployment.objects.filter(EXPECTED_TO_RUN | Q(status=states.FAILED)).order_by().values("pk")
+    totals = count_deployments_by_state(
+        visible.filter(pk__in=counted), count_arrays_by_state(counted_arrays) if newest else {}
+    )
     recent: list[object] = [*lines]
     if node is not None:
         recent += list(node_events_visible_to(identity).filter(node=node).order_by("-at", "-id")[:SHOWN])
@@ -73,11 +80,9 @@ def overview(request: HttpRequest) -> HttpResponse:
         "node": node,
         "node_state": compute_node_state(node),
         "meters": meters,
-        "totals": count_deployments_by_state(
-            active,
-            count_arrays_by_state(arrays.filter(ended_at=None)) if newest else {},
-        ),
-        "rows": sorted(table, key=_build_sort_key, reverse=True)[:SHOWN],
+        "totals": totals,
+        "rows": table,
+        "row_actions": build_row_actions(identity, table),
         "groups": {row.deployment.pk: row.groups for row in rows},
         "quota": build_quota_meters(identity),
         "events": recent[:SHOWN],

@@ -51,6 +51,7 @@ def test_an_array_from_the_form_runs_its_failed_task_again_and_gives_all_results
         page.get_by_role("link", name="Get results").click()
     with tarfile.open(saved.value.path()) as archive:
         files = {one.name: file.read().decode() for one in archive if (file := archive.extractfile(one))}
+    assert "2,bad,done," in files.pop("tasks.csv")
     assert files == {
         f"{index}/{name}": f"{text}\n"
         for index, line in ((1, "good"), (2, "bad"))

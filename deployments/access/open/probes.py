@@ -112,11 +112,11 @@ async def _probe_port(key: str, row: Allocation, port: int) -> None:
         return
     await asyncio.to_thread(cache.set, key, speaks, RESULT_TTL_S)
     if speaks:
-        await asyncio.to_thread(_announce, row.deployment_id)
+        await asyncio.to_thread(_announce, row)
 
 
-def _announce(deployment: str) -> None:
-    publish_live_update(f"deployment.{deployment}")
+def _announce(row: Allocation) -> None:
+    publish_live_update(f"deployment.{row.deployment_id}", f"identity.{row.owner_id}", f"node.{row.node_id}")
     close_database_connection()
 
 

@@ -12,8 +12,9 @@ from datetime import datetime
 from django.db.models import QuerySet
 from django.utils import timezone
 
+from capabilities.models import Identity
 from capabilities.paging import prefix_related_fields
-from capabilities.services import authorize
+from capabilities.services import authorize, enable_rights_cache
 from deployments.access.open.rules import PUBLISH, describe_publication
 from deployments.models import RELATED_DEFERRED_FIELDS, Access, WebAddress
 from deployments.selectors import describe_access_denial
@@ -88,9 +89,13 @@ def group_publications(deployment_ids: Iterable[str]) -> dict[str, list[Publicat
     """Return the publications of those deployments that have any."""
     by_deployment: dict[str, list[Publication]] = {}
     now = timezone.now()
+    publishers: dict[int, Identity] = {}
     for row in (
         query_web_addresses().filter(deployment__in=list(deployment_ids)).order_by("allocation", "port")
     ):
+        if publisher := row.published_by:
+            # A list reads the rights of each publisher once, however many rows they have.
+            row.published_by = publishers.setdefault(publisher.pk, enable_rights_cache(publisher))
         if is_address_public(row, now):
             by_deployment.setdefault(str(row.deployment_id), []).append(Publication.from_address(row))
     return by_deployment

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import io
 import tarfile
 import tempfile
 import threading
 from collections.abc import Callable, Iterator
+from datetime import datetime
 from functools import partial
-from typing import Final
+from typing import IO, Final
 
 from django.conf import settings
 from django.http import HttpResponseBase
+from django.utils import timezone
 from django.utils.http import content_disposition_header
 from django.utils.text import slugify
 
@@ -23,6 +26,7 @@ from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.lifecycle.allocation.logs import DOWNLOADS, LOGS, ThreadedChunkStream
 from deployments.lifecycle.array_selectors import get_array
 from deployments.models import Allocation, Array
+from deployments.pages.arrays.tasks import iter_task_csv_rows
 from deployments.rules.states import TaskState
 from deployments.spec.ensemble.document import deserialize_ensemble
 from deployments.spec.formats.archives import (
@@ -34,13 +38,14 @@ from deployments.spec.formats.archives import (
     round_up_to_blocks,
 )
 from deployments.storage.files.services import get_results_source
+from node.pages.rules.spreadsheets import write_csv
 
 ENDED: Final = (TaskState.DONE, TaskState.FAILED)
 BATCH: Final = 200
 
 
 def build_array_archive_response(array: Array, identity: Identity) -> HttpResponseBase:
-    """Return the archive of the tasks that are done or have failed. Raise Refusal."""
+    """Return the table of all tasks, and the output of those that are done or have failed. Raise Refusal."""
     check = partial(_find_access_refusal, key=array.pk)
     if refusal := check(identity):
         raise refusal
@@ -70,6 +75,7 @@ def _find_access_refusal(identity: Identity, key: str) -> Refusal | None:
 
 
 def _iter_archive_entries(array: Array, stopped: Callable[[], bool]) -> Iterator[bytes]:
+    yield from _iter_task_table_entry(array)
     ended = array.tasks.filter(state__in=ENDED).exclude(deployment=None).order_by("index")
     several = len(deserialize_ensemble(array.ensemble).allocations) > 1
     tries = list(ended.values_list("index", "deployment"))
@@ -97,15 +103,27 @@ def _iter_log_entry(
                 spool.write(chunk)
         except Refusal as refusal:
             spool.write(f"dms: {refusal.detail}\n".encode())
-        entry = tarfile.TarInfo(name)
-        entry.size, entry.mtime = (
-            spool.tell(),
-            int((allocation.ended_at or allocation.created_at).timestamp()),
-        )
-        yield entry.tobuf(tarfile.PAX_FORMAT)
-        spool.seek(0)
-        yield from iter(partial(spool.read, BUFFER_BYTES), b"")
-        yield bytes(round_up_to_blocks(entry.size) - entry.size)
+        yield from _iter_file_entry(name, spool, allocation.ended_at or allocation.created_at)
+
+
+def _iter_task_table_entry(array: Array) -> Iterator[bytes]:
+    with (
+        tempfile.TemporaryFile(dir=str(settings.DMS_HOME.path("work"))) as spool,
+        io.TextIOWrapper(spool, encoding="utf-8", newline="") as text,
+    ):
+        write_csv(text, iter_task_csv_rows(array))
+        text.flush()
+        yield from _iter_file_entry("tasks.csv", spool, array.ended_at or timezone.now())
+
+
+def _iter_file_entry(name: str, spool: IO[bytes], modified_at: datetime) -> Iterator[bytes]:
+    """Yield the entry of a file that has just been written."""
+    entry = tarfile.TarInfo(name)
+    entry.size, entry.mtime = spool.tell(), int(modified_at.timestamp())
+    yield entry.tobuf(tarfile.PAX_FORMAT)
+    spool.seek(0)
+    yield from iter(partial(spool.read, BUFFER_BYTES), b"")
+    yield bytes(round_up_to_blocks(entry.size) - entry.size)
 
 
 def _iter_result_entries(allocation: Allocation, folder: bytes) -> Iterator[bytes]:

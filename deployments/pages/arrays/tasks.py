@@ -1,9 +1,9 @@
-"""One page of the tasks of an array, in a number of queries that does not grow with them."""
+"""The tasks of an array: one page in a constant number of queries, or all of them for a spreadsheet."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
@@ -12,7 +12,7 @@ from django.core.paginator import Page
 from django.db.models import Q
 
 from capabilities.paging import KeyPaginator
-from deployments.models import Allocation, ArrayTask
+from deployments.models import Allocation, Array, ArrayTask
 from deployments.operations.array.rules.grid import ParameterGrid
 from deployments.pages.arrays.lines import ArrayLine
 from deployments.rules.states import TaskState
@@ -22,6 +22,7 @@ from node.peers.selectors.names import SiteNames
 # People see one state for a task that waits in its array and for one that waits in the queue.
 WAITING: Final = (TaskState.WAITING, TaskState.QUEUED)
 INDEX_DIGITS: Final = 9
+EXPORT_BATCH_SIZE: Final = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,10 +88,39 @@ def load_task_page(line: ArrayLine, query: Mapping[str, str]) -> TaskPage:
     if not search:
         pages.count = line.counts.get(state, 0) if state else line.array.total
     page = pages.get_page(query.get("page", "1"))
-    places = _load_task_allocations([task.deployment_id for task in page if task.deployment_id])
-    grid = ParameterGrid(line.array.grid)
-    task_rows = [TaskRow(task, places[task.deployment_id], grid.get_combination(task.index)) for task in page]
-    return TaskPage(task_rows, page, state, search)
+    return TaskPage(_build_task_rows(line.array, list(page)), page, state, search)
+
+
+def iter_task_csv_rows(array: Array) -> Iterator[dict[str, object]]:
+    """Yield a row for every task, also for those that have not run."""
+    first = 0
+    while tasks := list(array.tasks.filter(index__gte=first).order_by("index")[:EXPORT_BATCH_SIZE]):
+        yield from map(_build_csv_row, _build_task_rows(array, tasks))
+        first = tasks[-1].index + 1
+
+
+def _build_csv_row(row: TaskRow) -> dict[str, object]:
+    task, start, end = row.task, row.started_at, row.ended_at
+    outcome = {
+        "state": TaskState.WAITING.value if task.state in WAITING else task.state,
+        # A task that runs again still has the figures of its previous try.
+        "duration_s": f"{(end - start).total_seconds():.3f}" if task.ended_at and start and end else None,
+        "exit_code": task.exit_code if task.ended_at else None,
+        "tries": task.tries,
+    }
+    values = {
+        f"grid.{name}" if name in ("index", *outcome) else name: value
+        for name, value in row.combination.items()
+    }
+    if task.line and not values:
+        values = {"line": task.line}
+    return {"index": task.index, **values, **outcome}
+
+
+def _build_task_rows(array: Array, tasks: Sequence[ArrayTask]) -> list[TaskRow]:
+    places = _load_task_allocations([task.deployment_id for task in tasks if task.deployment_id])
+    grid = ParameterGrid(array.grid)
+    return [TaskRow(task, places[task.deployment_id], grid.get_combination(task.index)) for task in tasks]
 
 
 def _load_task_allocations(deployments: list[str]) -> defaultdict[str | None, list[TaskAllocation]]:

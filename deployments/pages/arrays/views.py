@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Final
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
+from django.core.exceptions import PermissionDenied
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.shortcuts import get_object_or_404, redirect, render
 from django.urls import path, register_converter
@@ -21,8 +23,13 @@ from deployments.lifecycle.array_selectors import arrays_visible_to, describe_ar
 from deployments.models import Array
 from deployments.operations.array.services import mark_array_watched
 from deployments.pages.arrays.lines import list_array_lines
+from deployments.pages.arrays.rerun import build_rerun_request
 from deployments.pages.arrays.results import build_array_archive_response
 from deployments.pages.arrays.tasks import load_task_page
+from deployments.pages.form.array_fields import ARRAY_NEW
+from deployments.pages.pipeline import load_pipeline
+from deployments.placement.consent.rules import CONSENT_NEEDED
+from deployments.placement.consent.views import accept_posted_sites
 from deployments.spec.ensemble.document import deserialize_ensemble
 from node.actors.invocation import can_invoke
 from node.capability.rules.money import ABOVE_LIMIT
@@ -57,6 +64,7 @@ def array_page(request: HttpRequest, array: str) -> HttpResponse:
     line, array_row = lines[0], lines[0].array
     if request.headers.get("X-Live") != "hidden":  # a tab in the background fetches its changes, too
         mark_array_watched(array_row, identity, timezone.now())
+    specs = deserialize_ensemble(array_row.ensemble).allocations.values()
     context = {
         "it": array_row,
         "line": line,
@@ -66,9 +74,10 @@ def array_page(request: HttpRequest, array: str) -> HttpResponse:
             and not describe_array_access_denial(identity, array_row, behavior_path)
             for key, behavior_path in PATHS.items()
         },
-        "has_results": any(
-            spec.results for spec in deserialize_ensemble(array_row.ensemble).allocations.values()
-        ),
+        "has_results": any(spec.results for spec in specs),
+        "workloads": [(spec, shlex.join((*spec.workload.entrypoint, *spec.workload.cmd))) for spec in specs],
+        "pipeline": load_pipeline(identity, array_row.pk),
+        "may_rerun": array_row.owner_id == identity.pk and can_invoke(identity, ARRAY_NEW),
         "again": array_row.failed + array_row.cancelled if array_row.ended or not array_row.stopping else 0,
     }
     return render(request, "deployments/array/page.html", context)
@@ -121,6 +130,32 @@ def array_retry(request: HttpRequest, array: str) -> HttpResponse:
 
 @require_POST
 @login_required
+def array_rerun(request: HttpRequest, array: str) -> HttpResponse:
+    """Submit all tasks as a new array, or ask first because of their price or their sites."""
+    array_row = _get_array_or_404(request, array)
+    require_page_capabilities(request, ARRAY_NEW)
+    if array_row.owner_id != get_caller_identity(request).pk:
+        # Somebody else's command would get the caller's secrets, volumes and allowances.
+        raise PermissionDenied(f"Only {array_row.owner} can run {array_row.name} again.")
+    if not array_row.ended:
+        messages.warning(request, f"{array_row.name} has not ended. Wait for its end, or cancel it first.")
+        return redirect("array", array)
+    try:
+        accept_posted_sites(request)
+        payload = build_rerun_request(array_row) | {"Agreed": bool(request.POST.get("agreed"))}
+        new_id = invoke_as_user(request, ARRAY_NEW, payload)["Array"]["ID"]
+    except Refusal as refusal:
+        if refusal.code in (ABOVE_LIMIT, CONSENT_NEEDED):
+            context = {"it": array_row, "question": refusal.detail, "consent": refusal.members.get("consent")}
+            return render(request, "deployments/array/price.html", context)
+        messages.error(request, refusal.detail_with_hint)
+        return redirect("array", array)
+    messages.info(request, f"{array_row.name} runs again. The earlier run keeps its results.")
+    return redirect("array", new_id)
+
+
+@require_POST
+@login_required
 def array_delete(request: HttpRequest, array: str) -> HttpResponse:
     """Delete an ended array."""
     array_row = _get_array_or_404(request, array)
@@ -136,5 +171,6 @@ ROUTES: Final = (
     path("arrays/<array:array>/results/", array_results, name="array-results"),
     path("arrays/<array:array>/cancel/", array_cancel, name="array-cancel"),
     path("arrays/<array:array>/retry/", array_retry, name="array-retry"),
+    path("arrays/<array:array>/rerun/", array_rerun, name="array-rerun"),
     path("arrays/<array:array>/delete/", array_delete, name="array-delete"),
 )

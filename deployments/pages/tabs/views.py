@@ -28,6 +28,7 @@ from deployments.models import Deployment
 from deployments.operations.hook.behaviors import build_hook_info
 from deployments.operations.hook.selectors import may_have_hook
 from deployments.pages.allowances import has_allowance_reason, list_grantable_allowances
+from deployments.pages.pipeline import load_pipeline
 from deployments.pages.tabs.addresses import INFO
 from deployments.pages.tabs.header import PATHS, DeploymentHeader
 from deployments.pages.tabs.overview import (
@@ -92,6 +93,7 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
         head,
         "overview",
         cards=cards,
+        pipeline=load_pipeline(head.identity, deployment.pk),
         followed=choose_followed_logs(page, cards),
         activity=list_recent_activity(page),
         costs=(costs := list_machine_costs(page)),

@@ -5,11 +5,13 @@ from __future__ import annotations
 import csv
 import io
 import json
+import re
 from collections.abc import Iterable, Mapping
 from typing import IO, Any
 
 # A spreadsheet takes a cell that begins like this for a formula.
 FORMULA = ("=", "+", "-", "@", "\t", "\r")
+NEGATIVE_NUMBER = re.compile(r"-([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?")
 
 
 def format_csv(rows: Iterable[Mapping[str, Any]]) -> str:
@@ -31,5 +33,7 @@ def write_csv(out: IO[str], rows: Iterable[Mapping[str, Any]]) -> None:
 
 
 def _format_cell(value: Any) -> str:
-    text = json.dumps(value, ensure_ascii=False) if isinstance(value, dict | list) else str(value or "")
-    return f"'{text}" if text.startswith(FORMULA) else text
+    if value is None or value is False:
+        return ""
+    text = json.dumps(value, ensure_ascii=False) if isinstance(value, dict | list) else str(value)
+    return f"'{text}" if text.startswith(FORMULA) and not NEGATIVE_NUMBER.fullmatch(text) else text

@@ -27,6 +27,7 @@ from deployments.models import (
 )
 from deployments.needs.secret_users import list_secret_consumers
 from deployments.operations.array.feeder import advance_array
+from deployments.pages.arrays.rerun import build_rerun_request
 from deployments.rules.references import NameOwners
 from deployments.storage.dataset.services import withdraw_dataset_versions
 from deployments.storage.secret.issued_values import issue_instance_secrets
@@ -203,6 +204,16 @@ def test_start_and_one_off_keep_the_owner_of_a_secret_until_the_file_is_applied(
     assert "of alice" in scene.refusal("run", ID=scene.key, Service="job").detail
     scene.apply(make_job(SECRETS))
     assert SECRETS.read(scene, scene.row) == make_content(scene.bob)
+
+
+def test_rerun_of_an_array_refuses_the_secret_of_another_owner(scene):
+    own = SECRETS.add(scene, scene.alice)
+    scene.ask("array/new", Ensemble=make_job(SECRETS), Indices="0")
+    SECRETS.add(scene, scene.bob)
+    assert build_rerun_request(Array.objects.get())["Indices"] == "0"
+    own.delete()
+    with pytest.raises(Refusal, match="another owner"):
+        build_rerun_request(Array.objects.get())
 
 
 def test_plan_shows_another_owner_of_a_secret_with_the_same_value(scene):

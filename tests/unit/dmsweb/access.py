@@ -174,6 +174,8 @@ V: POST:deployments/new/summary/ deployments/new/apps/ deployments/new/apps/<str
 TEAM_V: deployments/arrays/<array:array>/
 TEAM_D: deployments/arrays/<array:array>/results/ POST:deployments/arrays/<array:array>/cancel/
 TEAM_D: POST:deployments/arrays/<array:array>/retry/ POST:deployments/arrays/<array:array>/delete/
+A: POST:deployments/arrays/<array:array>/rerun/
+V: POST:deployments/stop/ POST:deployments/delete/
 V: costs/ costs/budgets/ costs/contracts/ costs/contracts/<slug:contract>/
 OP: POST:costs/ POST:costs/budgets/ costs/statements/<slug:statement>/
 A: POST:costs/statements/<slug:statement>/ costs/contracts/new/ POST:costs/contracts/new/

@@ -57,6 +57,10 @@ class ParameterGrid:
         """The number of combinations."""
         return math.prod(len(values) for _, values in self.axes)
 
+    def format_axes(self) -> list[str]:
+        """Return texts from which `parse` reads this grid."""
+        return [f"{name}={','.join(map(_quote_value, values))}" for name, values in self.axes]
+
     def get_combination(self, index: int) -> dict[str, str]:
         """Return the combination of a task."""
         chosen = []
@@ -64,6 +68,10 @@ class ParameterGrid:
             index, place = divmod(index, len(values))
             chosen.append((name, values[place]))
         return dict(reversed(chosen))
+
+
+def _quote_value(value: str) -> str:
+    return '"' + value.replace('"', '""') + '"'
 
 
 def _parse_values(name: str, values_text: str) -> list[str]:

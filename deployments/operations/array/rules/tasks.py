@@ -91,6 +91,23 @@ def _parse_indices(text: str) -> list[int]:
     return sorted(indices)
 
 
+def format_indices(indices: Sequence[int]) -> str:
+    """Write ascending indices as ranges, such as `0-98:2,101`."""
+    parts, first = [], 0
+    while first < len(indices):
+        last = min(first + 1, len(indices) - 1)
+        step = indices[last] - indices[first]
+        while last + 1 < len(indices) and indices[last + 1] - indices[last] == step:
+            last += 1
+        if last > first + 1:
+            parts.append(f"{indices[first]}-{indices[last]}" + (f":{step}" if step > 1 else ""))
+            first = last
+        else:
+            parts.append(str(indices[first]))
+        first += 1
+    return ",".join(parts)
+
+
 def _get_valid_line(lines: Sequence[str], number: int) -> str:
     if not 1 <= number <= len(lines):
         raise build_invalid_array_refusal(

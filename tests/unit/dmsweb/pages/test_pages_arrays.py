@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import io
 import re
 import tarfile
@@ -167,7 +168,12 @@ def test_the_buttons_cancel_an_array_run_the_rest_again_and_delete_it(people):
 
 @pytest.mark.django_db(transaction=True, databases="__all__")  # another thread reads the archive
 def test_the_archive_has_the_logs_and_the_harmless_results_of_each_ended_task(people):
-    batch = batch_of(people, "0-2", Ensemble=world.ensemble({"main": world.allocation(results=["/out"])}))
+    batch = batch_of(
+        people,
+        "0-2",
+        Grid=['state==1+1,-0.5,"ü,b"'],
+        Ensemble=world.ensemble({"main": world.allocation(results=["/out"])}),
+    )
     batch.end(0)
     batch.end(1, 3)
     batch.turn()
@@ -185,6 +191,7 @@ def test_the_archive_has_the_logs_and_the_harmless_results_of_each_ended_task(pe
     with tarfile.open(fileobj=io.BytesIO(whole)) as archive:
         files = {one.name: archive.extractfile(one).read() for one in archive}
     assert list(files) == [
+        "tasks.csv",
         "0/stdout.log",
         "0/stderr.log",
         "0/results/out/empty",
@@ -192,6 +199,42 @@ def test_the_archive_has_the_logs_and_the_harmless_results_of_each_ended_task(pe
         "1/stderr.log",
     ]
     assert (files["0/stdout.log"], files["0/stderr.log"]) == (long, b"warned\n")
+    table = list(csv.DictReader(io.StringIO(files["tasks.csv"].decode())))
+    assert [(task["index"], task["grid.state"], task["state"], task["exit_code"]) for task in table] == [
+        ("0", "'=1+1", "done", "0"),
+        ("1", "-0.5", "failed", "3"),
+        ("2", "ü,b", "running", ""),
+    ]
+    assert float(table[0]["duration_s"]) == round((row.ended_at - row.started_at).total_seconds(), 3)
+    assert table[2]["duration_s"] == ""
+
+
+def test_page_shows_image_command_and_size(people):
+    execution = {"type": "docker", "image": "trainer:2", "cmd": ["echo", "<b>"]}
+    ensemble = world.ensemble({"main": world.allocation(executor="docker", execution=execution)})
+    page = people.client("bob").get(page_of(batch_of(people, "0", Ensemble=ensemble))).text
+    assert "trainer:2" in page and "echo &#x27;&lt;b&gt;&#x27;" in page and "0.5 cores" in page
+
+
+@pytest.mark.parametrize(
+    ("indices", "fields"),
+    [
+        ("0,2%1", {"Grid": ['A=" a,b",c,""']}),
+        ("2-4", {"Lines": ["a", "b", "", "d"]}),
+        ("3-7:2", {"Machines": "own"}),
+    ],
+)
+def test_run_again_submits_the_same_tasks_as_a_new_array(people, indices, fields):
+    batch, bob = batch_of(people, indices, Retries=2, **fields), people.client("bob")
+    url = f"{page_of(batch)}rerun/"
+    assert "has not ended" in bob.post(url, follow=True).text
+    batch.finish()
+    assert people.client("alice").post(url).status_code == 403
+    old, new = batch.row, bob.post(url, follow=True).context["it"]
+    assert (Array.objects.count(), new.waiting) == (2, old.done)
+    for field in ("name", "ensemble", "grid", "at_once", "retries", "retry_pause_s", "machines"):
+        assert getattr(new, field) == getattr(old, field)
+    assert set(new.tasks.values_list("index", "line")) == set(old.tasks.values_list("index", "line"))
 
 
 def test_only_those_who_see_an_array_hear_of_its_changes(people):

@@ -24,3 +24,8 @@ def test_a_table_has_a_head_and_no_formulas() -> None:
     assert first[2:] == ["'=cmd()", '{"to": "Running"}']
     assert second[2] == 'said "ü",\nand more'
     assert format_csv([]) == ""
+
+
+def test_zero_and_negative_numbers_stay_numbers() -> None:
+    row = {"zero": 0, "missing": None, "negative": "-1e-3", "formula": "-1+A1"}
+    assert format_csv([row]).splitlines()[1] == "0,,-1e-3,'-1+A1"

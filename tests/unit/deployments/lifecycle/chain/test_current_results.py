@@ -11,6 +11,7 @@ from deployments.lifecycle.chain.selectors import list_due_waiters
 from deployments.models import Allocation, Array, Deployment
 from deployments.operations.array.feeder import advance_array
 from deployments.operations.chain_release import advance_waiting_work
+from deployments.pages.arrays.rerun import build_rerun_request
 from deployments.rules.states import UNFINISHED
 from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.spec.formats.results import AttemptResults
@@ -227,6 +228,19 @@ def test_retried_tasks_get_the_new_results_and_done_tasks_stay_done(scene):
     scene.ask("array/retry", ID="sweep")
     tasks = run_array(scene).tasks.order_by("index")
     assert [read_input(scene, task.deployment_id) for task in tasks] == ["old", "new"]
+
+
+@pytest.mark.parametrize("expected", ["old", "new"])
+def test_rerun_of_an_array_gets_new_results_or_keeps_those_of_a_deleted_predecessor(scene, expected):
+    first = prepare(scene, "old")
+    scene.ask("array/new", Name="sweep", Ensemble=make_job(), Indices="0", After=[RESULTS])
+    earlier = run_array(scene)
+    scene.ask("delete", ID=first)
+    if expected == "new":
+        prepare(scene, "new")
+    scene.ask("array/new", **build_rerun_request(earlier))
+    earlier.delete()
+    assert read_input(scene, run_array(scene).tasks.get().deployment_id) == expected
 
 
 def test_array_with_a_deleted_task_has_incomplete_results(scene):

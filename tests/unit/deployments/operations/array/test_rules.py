@@ -10,7 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from deployments.operations.array.rules.tasks import ArrayTaskSet
+from deployments.operations.array.rules.grid import ParameterGrid
+from deployments.operations.array.rules.tasks import ArrayTaskSet, format_indices
 from deployments.operations.array.rules.tries import (
     TaskTry,
     TryVerdict,
@@ -161,3 +162,11 @@ def test_any_text_is_a_grid_or_is_refused(axes, indices):
 def test_a_wrong_grid_says_what_is_wrong(axes, words):
     with pytest.raises(Refusal, match=words):
         ArrayTaskSet.parse("", None, axes)
+
+
+@settings(max_examples=examples(200), derandomize=True)
+@given(st.sets(st.integers(0, 30), min_size=1), st.lists(st.text(' ,"=a\\'), min_size=1))
+def test_formatted_indices_and_grids_parse_back(indices: set[int], values: list[str]) -> None:
+    assert set(ArrayTaskSet.parse(format_indices(sorted(indices))).lines) == indices
+    grid = ParameterGrid([("A", values)])
+    assert ParameterGrid.parse(grid.format_axes()) == grid

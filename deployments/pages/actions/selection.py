@@ -1,0 +1,128 @@
+"""The effects of stopping or deleting the selected deployments and arrays."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence, Set
+from dataclasses import dataclass
+from typing import Final
+
+from capabilities.models import Identity
+from deployments.lifecycle.array_selectors import arrays_visible_to, describe_array_access_denial
+from deployments.models import Array, Deployment
+from deployments.needs.selection_warnings import preview_deletion, preview_stop
+from deployments.pages.arrays.lines import list_array_lines
+from deployments.pages.listing import select_list_columns
+from deployments.rules import states
+from deployments.selectors import describe_access_denial, list_deployments
+from deployments.storage.volume.unnamed import list_cascading_volumes
+from node.actors.invocation import can_invoke
+from node.models import KeptContainer
+
+ListedWork = Deployment | Array
+
+
+@dataclass(frozen=True, slots=True)
+class ListAction:
+    """Stop or Delete, with the behaviors that perform it."""
+
+    verb: str
+    participle: str
+    success_label: str
+    deployment_path: str
+    array_path: str
+    # Returns why the state of the work rules the action out, or "".
+    describe_obstacle: Callable[[ListedWork], str]
+    # Returns what else is lost or affected if it is performed on the work with these ids.
+    list_warnings: Callable[[Identity, Set[str]], list[str]]
+
+    @property
+    def paths(self) -> tuple[str, str]:
+        """Both behaviors."""
+        return self.deployment_path, self.array_path
+
+    def get_path(self, work: ListedWork) -> str:
+        """Return the behavior for this kind of work."""
+        return self.array_path if isinstance(work, Array) else self.deployment_path
+
+    def has_access(self, identity: Identity, work: ListedWork) -> bool:
+        """Say whether the work is the person's own, or is shared with them for this action."""
+        if isinstance(work, Array):
+            return not describe_array_access_denial(identity, work, self.array_path)
+        return not describe_access_denial(identity, work, self.deployment_path)
+
+
+def _describe_stop_obstacle(work: ListedWork) -> str:
+    if isinstance(work, Deployment) and work.paused:
+        return ""
+    if _is_terminal(work):
+        return "it has ended already"
+    return "it is stopping already" if work.stopping else ""
+
+
+def _describe_deletion_obstacle(work: ListedWork) -> str:
+    if _is_terminal(work):
+        return ""
+    return "it is still stopping" if work.stopping else "it has not ended; stop it first"
+
+
+def _is_terminal(work: ListedWork) -> bool:
+    return work.ended if isinstance(work, Array) else work.status in states.TERMINAL
+
+
+def _list_deletion_warnings(identity: Identity, keys: Set[str]) -> list[str]:
+    deployments = Deployment.objects.filter(pk__in=keys)
+    keeping = deployments.filter(pk__in=KeptContainer.objects.values("deployment_id")).values_list(
+        "name", flat=True
+    )
+    return [
+        *(f"the kept containers of {name} are deleted with their files" for name in keeping),
+        *(
+            f"the unnamed volume {name} is deleted with its files"
+            for name in list_cascading_volumes(deployments)
+        ),
+        *preview_deletion(identity, keys),
+    ]
+
+
+STOP: Final = ListAction(
+    verb="stop",
+    participle="stopped",
+    success_label="Stopping",
+    deployment_path="/dms/node/deployment/shutdown",
+    array_path="/dms/node/deployment/array/cancel",
+    describe_obstacle=_describe_stop_obstacle,
+    list_warnings=preview_stop,
+)
+DELETE: Final = ListAction(
+    verb="delete",
+    participle="deleted",
+    success_label="Deleted",
+    deployment_path="/dms/node/deployment/delete",
+    array_path="/dms/node/deployment/array/delete",
+    describe_obstacle=_describe_deletion_obstacle,
+    list_warnings=_list_deletion_warnings,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class SelectedWork:
+    """A selected row. `refusal` says why the action leaves it alone."""
+
+    work: ListedWork
+    state: str
+    refusal: str
+
+
+def load_selection(identity: Identity, action: ListAction, keys: Sequence[str]) -> list[SelectedWork]:
+    """Return the visible work with these ids. The newest is first, so a job stops before the one that it waits for."""
+    deployments = select_list_columns(list_deployments(identity).filter(pk__in=keys))
+    rows: list[tuple[ListedWork, str]] = [(deployment, deployment.shown) for deployment in deployments]
+    rows += [
+        (line.array, line.shown) for line in list_array_lines(arrays_visible_to(identity).filter(pk__in=keys))
+    ]
+    selection = []
+    for work, state in sorted(rows, key=lambda row: row[0].created_at, reverse=True):
+        allowed = can_invoke(identity, action.get_path(work)) and action.has_access(identity, work)
+        refusal = action.describe_obstacle(work) if allowed else f"you may not {action.verb} it"
+        selection.append(SelectedWork(work, state, refusal))
+    return selection
