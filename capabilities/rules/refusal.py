@@ -6,6 +6,8 @@ reply (actors), a sentence (pages) or an exit code (command line).
 
 from __future__ import annotations
 
+import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypedDict
 
@@ -111,6 +113,17 @@ class Refusal(Exception):
         if self.reasons:
             document["errors"] = [reason.document() for reason in self.reasons]
         return document | self.members
+
+
+def describe_value(value: object) -> str:
+    """Return a refused value in the terms of JSON. Lists and objects may hold secrets, so they are only named."""
+    if isinstance(value, Mapping):
+        return "an object"
+    if isinstance(value, list | tuple):
+        return "a list"
+    if value is None or isinstance(value, bool):
+        return json.dumps(value)
+    return repr(value) if isinstance(value, str) else str(value)
 
 
 def not_found(what: str, key: object) -> Refusal:

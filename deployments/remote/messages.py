@@ -19,6 +19,7 @@ from deployments.rules.states import Desired
 from deployments.spec.formats.entries import DIGEST
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import SchemaOnly, Shaped
+from node.actors.rules.validation_errors import describe_first_error
 from node.volume.person_keys import KEY_PATTERN
 
 ID_PATTERN = r"^[0-9A-Za-z-]{8,64}$"
@@ -54,8 +55,7 @@ def parse_site_response(kind: type[ResponseT], response: object) -> ResponseT:
             else response
         )
     except ValidationError as error:
-        first = error.errors()[0]
-        raise build_bad_response_refusal(f"{'.'.join(map(str, first['loc']))}: {first['msg']}") from None
+        raise build_bad_response_refusal(describe_first_error(error, "the response")) from None
 
 
 def build_bad_response_refusal(reason: str) -> Refusal:

@@ -13,6 +13,7 @@ from datetime import datetime
 from django.utils import timezone
 
 from capabilities.models import AuditEntry, Identity
+from capabilities.people.refusal_names import use_names_in_refusals
 from capabilities.services import authorize, clear_rights_cache, is_root
 from node.actors.actor import get_local_actor
 from node.actors.dispatch import (
@@ -37,6 +38,7 @@ def can_invoke(identity: Identity, path: str) -> bool:
     return authorize(identity, path).allowed
 
 
+@use_names_in_refusals()
 def invoke(
     *,
     identity: Identity,

@@ -14,6 +14,7 @@ from deployments.remote.services.routing import route_to_site
 from deployments.rules.states import TransferState
 from deployments.storage.volume.remote import messages
 from deployments.storage.volume.remote.services import sync_remote_volumes
+from node.actors.rules.validation_errors import describe_first_error
 from node.models import Peer, Volume
 from node.peers.services.sending import build_peer_destination, invoke_peer
 from node.volume.services import delete_volume_row
@@ -59,7 +60,8 @@ def sync_remote_volume_list(peer: Peer) -> None:
         try:
             part = messages.StoredList.model_validate(response.payload)
         except ValidationError as error:
-            raise Refusal("bad_answer", f"its list of volumes cannot be used: {error}"[:500]) from None
+            problem = describe_first_error(error, "the list")
+            raise Refusal("bad_answer", f"its list of volumes cannot be used: {problem}"[:500]) from None
         volumes += part.volumes
         if not (after := part.next):
             break

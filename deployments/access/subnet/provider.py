@@ -14,6 +14,7 @@ from deployments.access.subnet.rules.segments import collect_party_networks
 from deployments.access.subnet.rules.wire import NetworkPlan, Report
 from deployments.access.subnet.services import distribute_network_plan, set_subnet_flag
 from deployments.models import Deployment, Job
+from node.actors.rules.validation_errors import describe_first_error
 
 
 def accept_network_plan(deployment: Deployment, document: Mapping[str, Any] | None, now: datetime) -> None:
@@ -35,8 +36,7 @@ def accept_network_plan(deployment: Deployment, document: Mapping[str, Any] | No
             plan = NetworkPlan.model_validate(document)
             problem = find_network_plan_error(plan, networks)
         except ValidationError as error:
-            first = error.errors()[0]
-            problem = f"{'.'.join(map(str, first['loc']))}: {first['msg']}"
+            problem = describe_first_error(error, "the plan")
     message = problem and f"the plan of the network is refused: {problem}".replace("\x00", "")[:500]
     Job.objects.filter(pk=deployment.pk).update(plan_fault=message)
     if not problem:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, fields
 from typing import Final, Self
 
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Reason
+from capabilities.rules.refusal import Reason, describe_value
 from capabilities.rules.times import parse_span_seconds
 from deployments.rules.demand import Demand
 from node.machine.rules.quantities import format_byte_size, format_cores, parse_bytes, parse_centicores
@@ -138,7 +138,9 @@ class LimitKind:
         if self.field == "running_time_s" and (span := parse_span_seconds(text)) is not None:
             text = str(math.ceil(span))
         if not text.isascii() or not text.isdecimal() or len(text) > 15:
-            raise ValueError(f"{self.noun} {value!r} is not a whole number, `unlimited` or `default`")
+            raise ValueError(
+                f"{self.noun} {describe_value(value)} is not a whole number, `unlimited` or `default`"
+            )
         if self.field == "running_time_s" and int(text) > RUNTIME_MAX_S:
             raise ValueError(f"{self.noun} {text} s is more than 100 years: write `unlimited`")
         return int(text)

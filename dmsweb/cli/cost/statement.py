@@ -30,6 +30,7 @@ from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import TEXT_FILE, read_text
 from dmsweb.client import answers
+from node.actors.rules.validation_errors import describe_first_error
 from node.pages.rules.spreadsheets import format_csv
 from node.pages.rules.states import STATES
 
@@ -186,7 +187,11 @@ def verify(session: Session, file: str) -> None:
             gojson.loads(read_text(file).encode(), max_bytes=FILE_MAX_BYTES)
         )
     except (ValidationError, gojson.InvalidJsonError) as error:
-        reason = error.detail if isinstance(error, gojson.InvalidJsonError) else _describe_first_error(error)
+        reason = (
+            error.detail
+            if isinstance(error, gojson.InvalidJsonError)
+            else describe_first_error(error, "the file")[:300]
+        )
         hint = f"{DMS} statement show ID --signed prints one"
         raise Refusal("invalid_statement", f"{file} is no statement: {reason}", hint=hint) from None
     signed_statement.verify()
@@ -206,11 +211,6 @@ def verify(session: Session, file: str) -> None:
         },
         render,
     )
-
-
-def _describe_first_error(error: ValidationError) -> str:
-    first = error.errors()[0]
-    return f"{'.'.join(map(str, first['loc'])) or 'the file'}: {first['msg']}"[:300]
 
 
 @cli_command(

@@ -31,7 +31,9 @@ def build_ssh_options(session: Session, folder: Path) -> dict[str, str]:
     known_hosts = str(folder / KNOWN_HOSTS)
     if not all(word.isprintable() for word in argv) or not {'"', "\\", "$"}.isdisjoint(known_hosts):
         raise Refusal(
-            "invalid_request", f"ssh cannot be told one of these paths: {argv!r}", hint="use other folders"
+            "invalid_request",
+            f"ssh cannot be told one of these paths: {', '.join(map(repr, argv))}",
+            hint="use other folders",
         )
     return {
         "ProxyCommand": escape_ssh_tokens(shlex.join(argv)),

@@ -10,8 +10,9 @@ from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
 from capabilities.audit.rules import SECRET, UNSTORABLE
-from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.refusal import Reason, Refusal, describe_value
 from node.actors.rules.message import Message
+from node.actors.rules.validation_errors import describe_validation_error, format_error_path
 
 INTEGER_MAX = 2**63 - 1
 
@@ -82,8 +83,8 @@ def _build_invalid_request_refusal(to: str, *reasons: Reason) -> Refusal:
 
 
 def _convert_validation_error(kind: type[Message], error: ErrorDetails) -> Reason:
-    path = ".".join(str(part) for part in error["loc"])
-    hint, input_text = "", repr(error.get("input"))[:80]
+    path = format_error_path(error)
+    hint, input_text = "", describe_value(error.get("input"))[:80]
     # The value of an unknown member may be a secret under a wrong name.
     if error["type"] == "extra_forbidden":
         hint, input_text = _describe_known_fields(kind, error["loc"][:-1]), ""
@@ -93,7 +94,7 @@ def _convert_validation_error(kind: type[Message], error: ErrorDetails) -> Reaso
     expected = context.get("expected") or context.get("ge") or context.get("gt") or context.get("le")
     return Reason(
         check=error["type"],
-        message=f"{path or 'request'}: {error['msg']}",
+        message=f"{path or 'request'}: {describe_validation_error(error)}",
         path=path,
         needed="" if expected is None else str(expected),
         available="" if SECRET.search(path) else input_text,

@@ -10,6 +10,8 @@ import re
 from decimal import ROUND_CEILING, ROUND_FLOOR, Decimal, InvalidOperation
 from typing import Final
 
+from capabilities.rules.refusal import describe_value
+
 GIB: Final = 1 << 30
 # A number without a unit means GiB, but from here on it means bytes, as the original sends them: nobody has a million
 # GiB, and nobody offers less than 1 MiB.
@@ -30,25 +32,29 @@ def _parse_number_and_unit(
     value: object, what: str, units: dict[str, int] | None = None
 ) -> tuple[Decimal, str]:
     if isinstance(value, bool) or not isinstance(value, int | float | str | Decimal):
-        raise ValueError(f"{what} must be a number or a text such as {_get_example(units)}, not {value!r}")
+        raise ValueError(
+            f"{what} must be a number or a text such as {_get_example(units)}, not {describe_value(value)}"
+        )
     match = _TEXT.fullmatch(value) if isinstance(value, str) else None
     number, unit = match.groups() if match else (str(value), "")
     try:
         decimal = Decimal(number)
     except InvalidOperation:
         raise ValueError(
-            f"{what} {value!r} is not a number; write for example {_get_example(units)}"
+            f"{what} {describe_value(value)} is not a number; write for example {_get_example(units)}"
         ) from None
     if not decimal.is_finite():
-        raise ValueError(f"{what} {value!r} is not a finite number")
+        raise ValueError(f"{what} {describe_value(value)} is not a finite number")
     if decimal > LARGEST:
-        raise ValueError(f"{what} {value!r} is too large")
+        raise ValueError(f"{what} {describe_value(value)} is too large")
     if decimal < 0:
-        raise ValueError(f"{what} {value!r} is negative")
+        raise ValueError(f"{what} {describe_value(value)} is negative")
     if unit and unit.lower() not in (units or {}):
         known_units = ", ".join(name for name in ("KiB", "MiB", "GiB", "TiB", "KB", "MB", "GB", "TB"))
         known_units = known_units if units is _SIZES else "Hz, kHz, MHz, GHz" if units else "none"
-        raise ValueError(f"{what} {value!r} has the unknown unit {unit!r}; known: {known_units}")
+        raise ValueError(
+            f"{what} {describe_value(value)} has the unknown unit {unit!r}; known: {known_units}"
+        )
     return decimal, unit.lower()
 
 

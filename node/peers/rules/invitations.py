@@ -27,7 +27,7 @@ from capabilities.rules.gojson import (
     read_json_uint64,
 )
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.refusal import Reason, Refusal, describe_value
 from capabilities.rules.times import ns_to_datetime
 from capabilities.token.rules.chains import implies
 from capabilities.token.rules.token_format import TokenError, validate_token_path
@@ -150,7 +150,9 @@ class InvitationLink:
             data = urlsafe_b64decode(packed + "=" * (-len(packed) % 4))
             get = read_json_fields(loads(data, max_bytes=_LINK_MAX), _FIELDS, "link").get
             if get("v") != 1:
-                raise _build_link_refusal(f"its version is {get('v')!r}, this site reads version 1")
+                raise _build_link_refusal(
+                    f"its version is {describe_value(get('v'))}, this site reads version 1"
+                )
             link = cls(
                 read_json_string(get("did"), "did"),
                 read_json_string(get("name"), "name")[:64],

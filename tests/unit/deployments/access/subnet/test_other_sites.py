@@ -194,7 +194,7 @@ def test_a_part_without_a_plan_ends_the_membership(site: Orchestrator) -> None:
         ({"segments": [{"subnet": "10.0.0.0/8"}]}, "a size that no node chooses"),
         ({"segments": [{"subnet": "10.216.4.0/22"}]}, "addresses outside of their segment"),
         ({"names": [{"name": "db", "address": "192.168.1.1"}]}, "outside of its segment"),
-        ({"names": [{"name": "db\nserver=x", "address": "10.216.3.9"}]}, "names.0.name: String should match"),
+        ({"names": [{"name": "db\nserver=x", "address": "10.216.3.9"}]}, "names.0.name: must be a host name"),
         ({"forwards": [{"old": "10.216.3.1", "new": "192.168.1.1"}]}, "leaves its segment"),
         ({"relays": [{"left": "a", "right": "other", "by": "other"}]}, "a is no member"),
         (
