@@ -8,13 +8,17 @@ function exact(date) {
 
 function ago(seconds) {
   const whole = Math.floor(Math.abs(seconds));
+  if (seconds <= -1) return `in ${timeLeft(whole)}`;
   for (const [step, unit] of STEPS) {
-    if (whole >= step) {
-      const text = `${Math.floor(whole / step)} ${unit}`;
-      return seconds < 0 ? `in ${text}` : `${text} ago`;
-    }
+    if (whole >= step) return `${Math.floor(whole / step)} ${unit} ago`;
   }
   return "just now";
+}
+
+// Rounds to the last unit shown, as the server does.
+function timeLeft(seconds) {
+  const [, step] = [[2 * 86400, 86400], [86400, 3600], [60, 60], [0, 1]].find(([from]) => seconds >= from);
+  return span(Math.round(seconds / step) * step);
 }
 
 function span(seconds) {
@@ -29,6 +33,9 @@ function span(seconds) {
   }
   return "0 s";
 }
+
+// A line needs two values. Samples may lack a figure, such as the power of some GPUs.
+window.dmsHasLine = (values) => values.filter((value) => value != null).length > 1;
 
 function refreshTimes() {
   const now = Date.now();

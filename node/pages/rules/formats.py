@@ -45,17 +45,27 @@ def format_time_span(seconds: float) -> str:
 
 
 def format_relative_time(moment: datetime, now: datetime) -> str:
-    """Return how long ago (or ahead) `moment` is, in one unit."""
+    """Return how long ago `moment` is, in one unit, or how far ahead, in up to two."""
     seconds = (now - moment).total_seconds()
-    ahead = seconds < 0
     whole = abs(int(seconds))
-    if whole < 1:
-        return "just now"
+    if seconds <= -1:
+        return f"in {_format_time_left(whole)}"
     for step, unit in _STEPS:
         if whole >= step:
-            count = whole // step
-            return f"in {count} {unit}" if ahead else f"{count} {unit} ago"
+            return f"{whole // step} {unit} ago"
     return "just now"
+
+
+def _format_time_left(seconds: int) -> str:
+    """Round to the last unit shown: cutting off would turn three hours into two at once. `app.js` does the same."""
+    if seconds < 60:
+        return f"{seconds} s"
+    step = 60
+    if seconds >= 2 * 86_400:
+        step = 86_400
+    elif seconds >= 86_400:
+        step = 3_600
+    return format_time_span((seconds + step // 2) // step * step)
 
 
 def shorten_id(text: str) -> str:
