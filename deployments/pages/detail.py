@@ -25,6 +25,7 @@ from deployments.pages.change.progress import (
     find_update_progress,
 )
 from deployments.pages.rules.progress import LaunchStep, TimelineLine, build_launch_steps, build_timeline
+from deployments.pages.rules.repetitions import drop_repeated_events
 from deployments.pages.sites import (
     BidRoundPage,
     CommittedResources,
@@ -160,9 +161,23 @@ class DeploymentPage:
     @cached_property
     def timeline(self) -> list[TimelineLine]:
         """The lines of the events of the kind that was asked for."""
-        return build_timeline(
-            self.deployment.created_at, [e for e in self.events if self.kind in ("", e.kind)]
+        events = (
+            [event for event in self.events if event.kind == self.kind] if self.kind else self.distinct_events
         )
+        return build_timeline(self.deployment.created_at, events)
+
+    @property
+    def distinct_events(self) -> list[DeploymentEvent]:
+        """The events without those that repeat another."""
+        return drop_repeated_events(self.events, has_one_allocation=self.allocations_total == 1)
+
+    @property
+    def only_instance_failed(self) -> bool:
+        """Whether it has failed with its only instance, whose card then need not repeat the banner."""
+        if self.deployment.status != states.FAILED or len(self.instances) != 1:
+            return False
+        instance = self.instances[0]
+        return instance.status == Allocation.Status.FAILED and instance.why in self.deployment.reason
 
     @property
     def kinds(self) -> list[str]:

@@ -179,6 +179,8 @@ def describe_allocation_failure(allocation: object, cause: str, detail: str = ""
     if cause in MACHINE_CAUSES:
         return f"{allocation} ended: {describe_cause(cause, detail)}"
     reason = describe_cause(cause, detail)
+    if describe_cause(cause).endswith("failed"):
+        return f"{allocation}: {reason}"
     return (
         f"{allocation} failed{' with ' if cause == 'exit_code' else ': '}{reason}"
         if reason

@@ -8,6 +8,7 @@ from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
+from django.urls import reverse
 from django.views.decorators.http import require_http_methods, require_POST
 
 from capabilities.caller import get_caller_identity
@@ -59,6 +60,11 @@ def _list_figures(last_benchmark: BenchmarkRun | None) -> list[tuple[str, dict[s
     ]
 
 
+def redirect_to_settings(node: Node) -> HttpResponse:
+    """Redirect to the tab Settings of the machine's page."""
+    return redirect(f"{reverse('node', args=[node.pk])}?tab=settings")
+
+
 def _get_visible_node(request: HttpRequest, pk: str) -> Node:
     return get_object_or_404(nodes_visible_to(get_caller_identity(request)), pk=pk)
 
@@ -71,7 +77,7 @@ def node_benchmark(request: HttpRequest, pk: str) -> HttpResponse:
     with flash_refusals(request):
         invoke_as_user(request, BENCHMARK, {}, node=node)
         messages.success(request, f"{node.name} is being measured. The figures will appear here.")
-    return redirect("node", pk=node.pk)
+    return redirect_to_settings(node)
 
 
 @login_required
@@ -94,6 +100,6 @@ def node_capability(request: HttpRequest, pk: str) -> HttpResponse:
                 refused = True
         if not refused:
             messages.success(request, f"{node.name} uses these settings for its next bids.")
-            return redirect("node", pk=node.pk)
+            return redirect_to_settings(node)
     context = {"node": node, "form": form}
     return render(request, "node/capability_form.html", context, status=422 if form.errors else 200)

@@ -17,7 +17,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
 from node.allowance.views import build_allowances_panel, handle_allowance_form
-from node.capability.views import build_capability_panel
+from node.capability.views import build_capability_panel, redirect_to_settings
 from node.firewall.selectors import get_firewall_status
 from node.machine.forms import OnboardForm
 from node.machine.rules.hardware import HardwareFacts
@@ -46,6 +46,13 @@ ONBOARD = "/dms/node/onboarding/onboard"
 OFFBOARD = "/dms/node/onboarding/offboard"
 DRAIN = "/dms/node/drain"
 SHOWN = 100
+TAB_ICONS = {
+    "overview": "server-2",
+    "work": "stack-2",
+    "usage": "chart-line",
+    "settings": "adjustments",
+    "events": "history",
+}
 
 
 def _list_visible_nodes(request: HttpRequest) -> QuerySet[Node]:
@@ -63,15 +70,17 @@ def _filter_by_node(node: Node, rows: QuerySet[Row]) -> QuerySet[Row]:
 @require_http_methods(["GET", "HEAD", "POST"])
 @login_required
 def node_detail(request: HttpRequest, pk: str) -> HttpResponse:
-    """Show one node: its hardware, offer, allowances, reservations and timeline. A POST gives or withdraws an
-    allowance."""
+    """Show a tab of a node's page. A POST gives or withdraws an allowance."""
     identity = get_caller_identity(request)
     node = get_object_or_404(_list_visible_nodes(request), pk=pk)
     invalid_form = None
     if request.method == "POST" and (invalid_form := handle_allowance_form(request, node)) is None:
-        return redirect("node", pk=node.pk)
+        return redirect_to_settings(node)
+    tab = "settings" if invalid_form else request.GET.get("tab", "")
     context = {
         "node": node,
+        "tab": tab if tab in TAB_ICONS else "overview",
+        "tabs": TAB_ICONS,
         "option": format_node_option(node),
         "state": compute_node_state(node),
         "since": find_absence_start(node),

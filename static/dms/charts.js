@@ -48,8 +48,13 @@ async function draw(box) {
   }).filter(Boolean).join("; ");
   box.setAttribute("aria-label", `${box.dataset.title}: ${said || "no samples yet"}`);
   const empty = box.querySelector(".chart-empty");
-  if (empty) empty.hidden = answer.at.length > 1;
-  if (answer.at.length < 2) return;
+  const hasData = answer.series.some((line) => window.dmsHasLine(line.values));
+  if (empty) empty.hidden = hasData;
+  if (!hasData) {
+    charts.get(box)?.plot.destroy();
+    charts.delete(box);
+    return;
+  }
   if (!(await window.dmsDrawer())) return window.dmsUndrawn(box);
   const known = charts.get(box);
   if (known?.names.length === answer.series.length) {

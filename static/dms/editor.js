@@ -143,7 +143,16 @@ async function check() {
   }
 }
 
+// The help follows the format of the text, and stays as it is while that is unclear.
+function chooseHelp() {
+  const key = area.value.match(/^(services|allocations):/m)?.[1];
+  if (!key) return;
+  const format = key === "services" ? "compose" : "ensemble";
+  for (const card of document.querySelectorAll("[data-help]")) card.hidden = card.dataset.help !== format;
+}
+
 function changed() {
+  chooseHelp();
   number();
   clearTimeout(timer);
   timer = setTimeout(check, CHECK_MS);

@@ -76,7 +76,7 @@ function paint(one, picture) {
   const columns = [one.history.at, ...picture.lines.map(([, values]) => values)];
   if (picture.box === "chart-gpu" || picture.box === "chart-vram") box.parentElement.hidden = !picture.lines.length;
   box.setAttribute("aria-label", spoken(picture));
-  const empty = one.history.at.length < 2;
+  const empty = !picture.lines.some(([, values, isLimit]) => !isLimit && window.dmsHasLine(values));
   box.querySelector(".chart-empty").hidden = !empty;
   const names = picture.lines.map(([label]) => label).join();
   let known = plots.get(box);

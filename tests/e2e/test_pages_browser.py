@@ -134,6 +134,24 @@ def test_enter_deploys_what_was_written_last(window: Visitor) -> None:
     expect(page.locator("#deployment-head .page-title")).to_contain_text("at-once")
 
 
+def test_the_help_of_the_editor_follows_the_format_of_the_text(window: Visitor) -> None:
+    page = window.open("/deployments/new/?example=hello")
+    expect(page.locator("#compose-help")).to_be_hidden()
+    page.locator("#source").fill("services:\n  web: {image: dms.local/base:1}")
+    expect(page.locator("#compose-help")).to_be_visible()
+    expect(page.locator("#keywords")).to_be_hidden()
+
+
+def test_a_chart_is_drawn_only_if_its_samples_have_values(window: Visitor) -> None:
+    for values, canvases in (([None, None], 0), ([1, 2], 1)):
+        samples = {"at": [10, 20], "series": [{"name": "CPU", "values": values}]}
+        window.page.route("**/samples/*", lambda route, _, samples=samples: route.fulfill(json=samples))
+        page = window.open(f"/nodes/{window.site.document['node_id']}/?tab=usage")
+        chart = page.get_by_role("img", name="Usage, last hour:")
+        expect(chart.locator(".chart-empty")).to_be_visible(visible=not canvases)
+        expect(chart.locator("canvas")).to_have_count(canvases)
+
+
 def test_the_editor_says_what_may_stand_there_and_puts_it_in_once(window: Visitor) -> None:
     page = window.open("/deployments/new/?example=hello")
     page.get_by_text("In weights: how much each part").click()
@@ -370,6 +388,7 @@ def test_every_page_is_accessible_and_fits(
         node,
     ]
     paths += [
+        *(f"{node}?tab={tab}" for tab in ("work", "usage", "settings", "events")),
         f"{node}onboard/",
         f"{node}capability/",
         "/account/tokens/",

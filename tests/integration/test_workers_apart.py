@@ -222,6 +222,7 @@ def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_
     seen(window, "nodes-lost")
     page.get_by_role("link", name=lost.name, exact=True).click()
     expect(page.locator("#node-head")).to_contain_text("Not answering")
+    page.get_by_role("link", name="Events", exact=True).click()
     expect(page.locator("#events")).to_contain_text("lost: its worker was last seen")
     fits(window)
     seen(window, "node-lost")

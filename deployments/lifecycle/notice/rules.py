@@ -47,9 +47,14 @@ class AllocationFailure:
 
 def describe_failures(failures: Sequence[AllocationFailure]) -> str:
     """Return a sentence for each of the first failures."""
-    sentences = [f"{failure.allocation} failed: {failure.why}." for failure in failures[:NAMES_SHOWN_MAX]]
+    sentences = [_describe_failure(failure) for failure in failures[:NAMES_SHOWN_MAX]]
     more = len(failures) - len(sentences)
     return " ".join(sentences) + (f" So did {more} more." if more else "")
+
+
+def _describe_failure(failure: AllocationFailure) -> str:
+    verb = "" if failure.why.endswith("failed") else " failed"
+    return f"{failure.allocation}{verb}: {failure.why}."
 
 
 def describe_launch_failure(checks: AbstractSet[str], *, placed: bool) -> str:

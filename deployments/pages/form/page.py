@@ -25,6 +25,7 @@ from deployments.pages.form.mounts import MountPicker, build_dataset_picker, bui
 from deployments.pages.form.predecessors import list_predecessor_options, preview_waits
 from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
+from deployments.pages.rules.compose_help import COMPOSE_KEYWORDS
 from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.keywords import list_keyword_groups
 from deployments.spec.ensemble.model import Timing
@@ -32,6 +33,7 @@ from deployments.spec.ensemble.parse import has_schedule
 from deployments.spec.template.folder import fetch_template_folder
 from deployments.spec.template.library import FIRST, list_catalogue_cards
 from deployments.spec.template.rules import DATASETS, FOLDER, MORE, Kind, Template, TemplateField
+from deployments.spec.translate import find_compose_service_names
 from deployments.storage.dataset.selectors import iter_dataset_mounts
 from deployments.storage.secret.selectors import load_usable_secrets
 from deployments.storage.volume.selectors import list_mountable_volumes
@@ -215,6 +217,8 @@ def build_form_context(
             )
     else:
         context |= {"source": draft.text, "examples": load_examples(), "keywords": list_keyword_groups()}
+        context["compose_keywords"] = COMPOSE_KEYWORDS
+        context["is_compose"] = not draft.text or find_compose_service_names(draft.text) is not None
         context["machine_name"] = draft.machine and resolve_machine_name(draft.machine)
     return context | build_summary_context(request, draft, options, may_request=may_request)
 

@@ -151,6 +151,7 @@ class ActivityLine:
     """One line of the latest activity."""
 
     event: DeploymentEvent
+    text: str
     icon: str
     colour: str
 
@@ -159,12 +160,21 @@ def list_recent_activity(page: DeploymentPage) -> list[ActivityLine]:
     """Return the latest events that matter to a person, the newest first."""
     relevant = [
         event
-        for event in reversed(page.events)
+        for event in reversed(page.distinct_events)
         if event.kind not in INNER and not ("from" in event.data and event.data.get("to") in LAUNCH)
     ]
-    # The failure of a deployment repeats the words of its service's failure.
     deduplicated = [next(same) for _, same in groupby(relevant, key=lambda event: event.text)]
-    return [ActivityLine(event, *_choose_icon_and_colour(event)) for event in deduplicated[:ACTIVITY_SHOWN]]
+    return [
+        ActivityLine(event, _choose_text(event, page), *_choose_icon_and_colour(event))
+        for event in deduplicated[:ACTIVITY_SHOWN]
+    ]
+
+
+def _choose_text(event: DeploymentEvent, page: DeploymentPage) -> str:
+    """Shorten the failure that the banner on the same tab explains."""
+    if page.deployment.status == states.FAILED and event.text == page.deployment.reason:
+        return "ended with the error above"
+    return event.text
 
 
 def _choose_icon_and_colour(event: DeploymentEvent) -> tuple[str, str]:

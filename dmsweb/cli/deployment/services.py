@@ -104,6 +104,8 @@ def ps(session: Session, words: tuple[str, ...], everything: bool, only_names: b
 def _build_instance_row(row: answers.Allocation) -> list[str]:
     ended = row["status"] not in UNENDED
     detail = f"exit code {row['exit_code']}" if row["exit_code"] is not None else row["reason"]
+    if (row["status"], row["reason"]) == ("terminated", "stopped"):
+        detail = ""  # the exit code is only that of the site's own signal
     notes = [detail] if ended else [row["progress"] or row.get("awaits", ""), format_allocation_health(row)]
     return [
         row["name"] + format_round_suffix(row),

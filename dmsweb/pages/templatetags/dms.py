@@ -16,6 +16,7 @@ from django.utils import timezone
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
+from capabilities.people.refusal_names import replace_dids_with_names
 from capabilities.people.services import list_team_ids
 from capabilities.rules.legacy_text import OversizeHint, OversizeScope
 from deployments.models import Deployment
@@ -273,6 +274,12 @@ def meter(reading: Meter) -> dict[str, Any]:
     return {"meter": reading}
 
 
+@register.simple_tag
+def percent_used(*, free: int, total: int) -> int:
+    """Return the width of a bar. Bars fill with what is used, also beside a figure of what is free."""
+    return round(100 * max(0, total - free) / total)
+
+
 @register.filter
 def kinds(readings: Iterable[Meter]) -> set[str]:
     """Return the kinds of the parts that the meters draw, for their legend."""
@@ -389,6 +396,7 @@ def amount(of: Any) -> SafeString:
 
 
 register.filter("allocation_id", to_public_allocation_id)
+register.filter("named", stringfilter(replace_dids_with_names))
 
 
 @register.simple_tag(takes_context=True)

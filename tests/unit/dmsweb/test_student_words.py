@@ -146,7 +146,7 @@ def test_the_list_of_volumes_names_the_deployment_that_mounts_one(student: Clien
 
 
 def test_the_page_of_a_machine_names_the_deployments_that_hold_room(student: Client, people: Any) -> None:
-    address = f"/nodes/{people.node.pk}/"
+    address = f"/nodes/{people.node.pk}/?tab=work"
     assert "main of notebook" in "".join(FirstSight(student.get(address).content.decode()).texts)
 
 

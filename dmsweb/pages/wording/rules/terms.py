@@ -31,6 +31,9 @@ _SENTENCES: Final = (
     (r"^executor docker (can|cannot) be used", r"this machine \1 run containers"),
     (r"^executor vm (can|cannot) be used", r"this machine \1 run virtual machines"),
     (r"^executor process (can|cannot) be used", r"this machine \1 run programs without a container"),
+    # A container's init and each layer of its runtime add a "failed" of their own.
+    (r"\bexec (\S+) failed: ", r"\1: "),
+    (r"(?:failed to create (?:shim task|shim|task for container)|(?:OCI runtime|runc) create failed): ", ""),
     (r"^queued: ", "waiting: "),
     (r"^shutdown (?=because|requested)", "stop "),
     (r"^asking for bids again$", "looking for a machine again"),

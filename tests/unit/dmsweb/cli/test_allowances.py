@@ -149,7 +149,7 @@ def test_the_admins_field_is_what_everybody_may(people):
 
 
 def test_the_page_shows_gives_and_withdraws(people):
-    path = f"/nodes/{people.node.pk}/"
+    path = f"/nodes/{people.node.pk}/?tab=settings"
     alice = people.client("alice")
     assert (
         "This machine has no allowances. Workloads run without privileges" in alice.get(path).content.decode()

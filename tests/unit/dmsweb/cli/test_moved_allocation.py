@@ -261,7 +261,7 @@ def test_pages_show_the_id_and_fold_the_replaced_instance_away(moved: Moved) -> 
         assert words in fold
     assert f'<option value="{moved.id}" ' in alice.get(f"/deployments/{key}/logs/").content.decode()
     tabs = (f"/deployments/{key}/{tab}" for tab in ("", "logs/", "usage/", "details/"))
-    for path in ("/", *tabs, f"/nodes/{moved.new.node_id}/", "/volumes/", "/jobs/"):
+    for path in ("/", *tabs, f"/nodes/{moved.new.node_id}/?tab=work", "/volumes/", "/jobs/"):
         answer = alice.get(path)
         assert (answer.status_code, keys_in(answer.content)) == (200, []), path
 

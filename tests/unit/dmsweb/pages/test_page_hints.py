@@ -64,6 +64,8 @@ def test_a_command_in_a_hint_becomes_a_link(hint: str, shown: str) -> None:
         ("here.main completed", "main finished"),
         ("executor vm can be used", "this machine can run virtual machines"),
         ("executor docker cannot be used: no engine", "this machine cannot run containers: no engine"),
+        ("start failed: exec nope failed: No such file", "start failed: nope: No such file"),
+        ("start failed: OCI runtime create failed: runc create failed: no user", "start failed: no user"),
         ("1 allocation started", "everything has started"),
         ("not placed: here: cpu: 4 cores needed", "no machine fits: cpu: 4 cores needed"),
         ("not placed: node1: cpu: 4 cores needed", "no machine fits: cpu: 4 cores needed"),

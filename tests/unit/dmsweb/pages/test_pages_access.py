@@ -10,6 +10,7 @@ from deployments.models import Deployment
 from dmsweb.accounts.roles import assign_role, save_role
 from dmsweb.accounts.services import create_login_link
 from dmsweb.accounts.token.services import create_api_token
+from node.machine.views import TAB_ICONS
 
 pytestmark = pytest.mark.slow
 
@@ -63,7 +64,7 @@ def test_a_stranger_gets_404(people):
 
 def test_a_stranger_sees_nothing_in_lists(people):
     people.deploy("bob")
-    for path in ("/", "/deployments/", f"/nodes/{people.node.pk}/"):
+    for path in ("/", "/deployments/", *(f"/nodes/{people.node.pk}/?tab={tab}" for tab in TAB_ICONS)):
         assert b"of-bob" not in people.client("charlie").get(path).content
     assert b"of-bob" in people.client("bob").get("/deployments/").content
 

@@ -43,10 +43,10 @@ def test_figures_are_shown_to_all_and_wishes_to_who_may_set_them(people):
         ended_at=timezone.now(),
     )
     path = f"/nodes/{node.pk}/"
-    for_alice = people.client("alice").get(path).content.decode()
+    for_alice = people.client("alice").get(f"{path}?tab=settings").content.decode()
     assert "2.00 GiB/s" in for_alice
     assert "0 allowed, 1 denied" in for_alice
-    for_bob = people.client("bob").get(path).content.decode()
+    for_bob = people.client("bob").get(f"{path}?tab=settings").content.decode()
     assert "0.50 EUR, for an hour" in for_bob
     assert "sysbench 1.0.20" in for_bob
     assert "denied" not in for_bob
@@ -58,7 +58,7 @@ def test_measuring_is_asked_for_at_the_door(people):
     path = f"/nodes/{people.node.pk}/"
     people.client("alice").post(f"{path}benchmark/")
     assert BenchmarkRun.objects.get().status == "wanted"
-    assert "Measuring" in people.client("alice").get(path).content.decode()
+    assert "Measuring" in people.client("alice").get(f"{path}?tab=settings").content.decode()
 
 
 def test_the_form_sets_everything_and_shows_it_again(people):
@@ -79,9 +79,9 @@ def test_the_form_sets_everything_and_shows_it_again(people):
     assert node.preferences["ports_own_site"] == "80-65535"
     assert (
         "reserve their resources for 30 s"
-        in people.client("alice").get(f"/nodes/{node.pk}/").content.decode()
+        in people.client("alice").get(f"/nodes/{node.pk}/?tab=settings").content.decode()
     )
-    shown = people.client("alice").get(path).content.decode()
+    shown = people.client("alice").get(f"{path}?tab=settings").content.decode()
     assert "mon,tue,wed,fri 08:00-18:00" in shown
     assert 'value="52.5,13.4"' in shown
     refused = people.client("alice").post(path, FORM | {"coordinates": "Berlin"})

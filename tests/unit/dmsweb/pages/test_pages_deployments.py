@@ -106,7 +106,7 @@ def test_the_detail_shows_why_it_failed_with_numbers(people):
         request=asked, node=people.node, ensemble_node="gpu", verdict="refused", reasons=REASONS
     )
     page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
-    for text in ("Why it failed", "No machine can take it", "141 GiB", "80 GiB", "ask for at most 80 GiB"):
+    for text in ("What went wrong", "No machine can take it", "141 GiB", "80 GiB", "ask for at most 80 GiB"):
         assert text in page
     assert "stop-dialog" not in page
     details = people.client("bob").get(f"/deployments/{deployment.pk}/details/").content.decode()

@@ -62,12 +62,13 @@ def test_the_node_page_shows_ledger_ports_and_events(people):
     NodeEvent.objects.create(node=people.node, kind="onboarded", text="2 cores onboarded")
     path = f"/nodes/{people.node.pk}/"
     for name in ("alice", "bob"):
-        page = people.client(name).get(path).content.decode()
+        page = people.client(name).get(path, {"tab": "work"}).text
         assert ">hello<" in page
         assert "20000" in page
-        assert "2 cores offered" in page
-        assert "0.5 of 2 cores in use" in page
-    stranger = people.client("charlie").get(path).content.decode()
+        assert "2 cores offered" in people.client(name).get(path, {"tab": "events"}).text
+        overview = people.client(name).get(path, {"tab": "unknown"}).text
+        assert "0.5 of 2 cores in use" in overview and ">hello<" not in overview
+    stranger = people.client("charlie").get(path, {"tab": "work"}).content.decode()
     assert ">hello<" not in stranger
     assert "20000" not in stranger
 
@@ -189,7 +190,7 @@ def test_what_else_runs_is_shown_to_administrators_and_counted_for_everybody(peo
     UsageSample.objects.create(
         node=people.node, cpu_percent=1.0, ram_used_bytes=3 << 30, disk_used_bytes=0, at=timezone.now()
     )
-    path = f"/nodes/{people.node.pk}/"
+    path = f"/nodes/{people.node.pk}/?tab=work"
     for_alice = people.client("alice").get(path).content.decode()
     assert "their-database" in for_alice
     assert "1 running, 1 stopped" in for_alice

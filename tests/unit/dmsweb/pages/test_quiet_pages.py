@@ -1,0 +1,83 @@
+"""Pages say each thing once, and their bars and help fit what they stand beside."""
+
+from __future__ import annotations
+
+import re
+from types import SimpleNamespace
+
+import pytest
+from django.utils import timezone
+
+from deployments.models import Deployment
+from deployments.pages.rules.compose_help import FILE_KEYS, SERVICE_KEYS
+from deployments.pages.rules.repetitions import drop_repeated_events
+from deployments.rules.events import EventKind
+from deployments.rules.failures import Cause, describe_allocation_failure
+from deployments.spec.translate import compose_fields, translate_compose
+from node.outside import OUTSIDE
+from tests.support.require import ROOT
+from tests.unit.dmsweb.pages.test_pages_tabs import ended, main_of, running, words_of
+
+
+@pytest.fixture(autouse=True)
+def unmeasured(monkeypatch):
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+
+
+def test_no_cause_says_failed_twice():
+    assert not [cause for cause in Cause if describe_allocation_failure("web", cause).count("failed") > 1]
+
+
+@pytest.mark.parametrize("cause", ["exit_code", "start_failed", "oom_killed"])
+def test_a_failure_has_one_badge_one_sentence_and_one_event(people, cause):
+    deployment = running(people, "task")
+    ended(deployment, cause, 3)
+    overview = words_of(main_of(people, deployment))
+    assert overview.lower().count("failed") == 2, overview
+    assert "everything has started" not in overview
+    page = people.client("bob").get(f"/deployments/{deployment.pk}/details/").context["page"]
+    assert sum("failed" in line.event.text for line in page.timeline) == 1
+
+
+def test_what_happens_again_is_listed_again():
+    lines = [
+        (EventKind.START, "started by bob"),
+        (EventKind.STATUS, "stopping: too late"),
+        (EventKind.ALLOCATION, "web stopped"),
+        (EventKind.STATUS, "too late"),
+    ]
+    events = [SimpleNamespace(kind=kind, text=text) for kind, text in lines]
+    assert drop_repeated_events(events * 2, has_one_allocation=True) == events[:3] * 2
+
+
+def test_a_sleeping_service_shows_no_exit_code(people):
+    deployment, now = running(people), timezone.now()
+    deployment.allocations.update(
+        status="terminated", reason="stopped", detail="stopped on request", exit_code=143
+    )
+    Deployment.objects.filter(pk=deployment.pk).update(status="Completed", asleep_at=now, completed_at=now)
+    overview = words_of(main_of(people, deployment))
+    assert "Sleeping" in overview
+    assert "on request" not in overview and "exit code" not in overview
+
+
+def test_the_bars_of_an_idle_machine_are_empty(people):
+    page = people.client("alice").get("/nodes/").text
+    assert re.findall(r'class="pool-meter"[^>]*><rect width="(\d+)%', page) == ["0", "0"]
+
+
+def test_no_bar_is_as_wide_as_what_is_free():
+    free_width = re.compile(r'width="\{(\{|% widthratio) [\w.]*free')
+    assert not [file for file in (ROOT / "templates").rglob("*.html") if free_width.search(file.read_text())]
+
+
+@pytest.mark.parametrize(("query", "shown"), [("start=compose", "compose"), ("example=hello", "ensemble")])
+def test_the_editor_has_help_for_its_format(people, query, shown):
+    page = people.client("bob").get(f"/deployments/new/?{query}").text
+    assert set(re.findall(r'data-help="(\w+)"(?! hidden)', page)) == {shown}
+
+
+def test_the_compose_help_has_real_keys_and_valid_snippets():
+    assert {key.name for key in FILE_KEYS} - compose_fields.ROOT == {"x-dms"}
+    assert {key.name for key in SERVICE_KEYS} - compose_fields.SERVICE == {"x-dms"}
+    assert not translate_compose("\n".join(key.snippet for key in FILE_KEYS)).errors
