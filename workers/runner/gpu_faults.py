@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from django.conf import settings
+from django.db import Error as DatabaseFault
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -44,6 +45,17 @@ def require_working_gpus(allocation: Allocation) -> None:
 
 def examine_gpus_after(allocation: Allocation, ending: ExecutionEnd) -> ExecutionEnd:
     """Return `ending`, with the cause `GPU_FAILED` if one of the attempt's GPUs is faulty. Record that fault."""
+    try:
+        return _record_faulty_gpus(allocation, ending)
+    except DatabaseFault:
+        raise  # the runner repeats the step
+    except Exception:
+        # A failed diagnosis must not keep the attempt from ending and freeing its resources.
+        logger.exception("checking the GPUs of %s", allocation.pk)
+        return ending
+
+
+def _record_faulty_gpus(allocation: Allocation, ending: ExecutionEnd) -> ExecutionEnd:
     if not allocation.resources.gpus:
         return ending
     # Take a new sample: the previous one includes this attempt's load, which would be attributed to the machine's
