@@ -54,6 +54,7 @@ A: /dms/node/template/list /dms/node/template/add /dms/node/template/remove
 D: /dms/node/allocation/exec /dms/node/allocation/restart /dms/node/allocation/stop /dms/node/container/start
 D: /dms/node/container/stop /dms/node/deployment/delete /dms/node/deployment/new /dms/node/deployment/plan
 D: /dms/node/deployment/plan/machines /dms/node/deployment/plan/template /dms/node/allocation/exec/connect
+D: /dms/node/allocation/exec/secret
 V: /dms/node/deployment/list/templates /dms/node/volume/list/datasets
 D: /dms/node/volume/create /dms/node/volume/dataset/publish /dms/node/volume/dataset/audience
 D: /dms/node/volume/dataset/withdraw
@@ -337,7 +338,7 @@ USE: deployments/<str:pk>/files/
 MANAGE: deployments/<owner:owner>/<str:name>/change/ deployments/<owner:owner>/<str:name>/rollback/<int:number>/
 OWNER: deployments/<owner:owner>/<str:name>/move/
 USE: /dms/node/deployment/open/token/list /dms/node/deployment/open/token/new /dms/node/deployment/open/token/revoke
-USE: /dms/node/allocation/exec/connect
+USE: /dms/node/allocation/exec/connect /dms/node/allocation/exec/secret
 USE: /dms/node/allocation/exec /dms/node/deployment/open DELETE:api/v1/allocations/(?P<pk>[/]+)/files/
 USE: POST:api/v1/allocations/(?P<pk>[/]+)/files/ POST:deployments/<str:pk>/files/<str:allocation>/
 USE: PUT:api/v1/allocations/(?P<pk>[/]+)/files/ api/v1/allocations/(?P<pk>[/]+)/files/
