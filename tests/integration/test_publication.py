@@ -10,7 +10,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.service import publication, release
-from tests.support.services import wait_for
+from tests.support.services import free_port, wait_for
 
 
 @pytest.fixture
@@ -102,3 +102,9 @@ def test_a_changed_release_is_refused(taken, postgres_spare_url, tmp_path, chang
         publication.install_site_release(postgres_spare_url, print)
     assert taken == []
     assert not (tmp_path / "unpacked").exists()
+
+
+def test_unreachable_database_is_explained(taken, tmp_path):
+    url = f"postgresql://dms@127.0.0.1:{free_port()}/dms"
+    with pytest.raises(Refusal, match="database, which holds its release, does not answer"):
+        publication.publish_release(url, made(tmp_path, "0.2.0-a", 1))

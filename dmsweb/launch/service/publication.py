@@ -113,7 +113,11 @@ def install_site_release(url: str, report: Callable[[str], object]) -> bool:
 
 
 def _connect(url: str) -> psycopg.Connection:
-    return psycopg.connect(make_conninfo(**DatabaseAddress.parse(url).build_libpq_parameters()))
+    try:
+        return psycopg.connect(make_conninfo(**DatabaseAddress.parse(url).build_libpq_parameters()))
+    except psycopg.OperationalError as error:
+        detail = f"the site's database, which holds its release, does not answer: {error}"
+        raise Refusal("cannot_install", detail, status=503, hint="repeat the command when it does") from None
 
 
 def _find_published_release(connection: psycopg.Connection) -> tuple[str, str, str, bytes] | None:
