@@ -5,6 +5,7 @@ const HEIGHT = 140;
 const plots = new Map();
 let shown = "";
 let latest = 0;
+let painted = 0;
 
 function size(value) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -121,8 +122,10 @@ async function draw() {
   }
   await window.dmsDrawer();
   const one = answer.Allocations[0];
-  if (turn !== latest || !one) return;
-  shown = `${allocation} ${byId("stats-window").value}`;
+  // On a slow link a newer request is always under way, so only a newer picture makes this one obsolete.
+  if (turn < painted || !one) return;
+  painted = turn;
+  shown = `${allocation} ${query.get("window")}`;
   pictures(one).forEach((picture) => paint(one, picture));
   grid.dataset.newest = one.history.at.at(-1) ?? "";
 }

@@ -90,6 +90,14 @@ def test_the_charts_show_up_and_change_live(quick: Site, browser: Browser) -> No
         assert window.violations() == []
         assert window.complaints == []
     with visitor(browser, quick, width=390, theme="dark", state=state) as narrow:
+        held = []
+
+        def answer_one_request_late(route):
+            held.append(route)
+            if len(held) > 1:
+                held.pop(0).continue_()
+
+        narrow.page.route(re.compile(r"/stats/\?"), answer_one_request_late)
         page = narrow.open(f"/deployments/{key}/usage/")
         page.locator("#stats-charts").scroll_into_view_if_needed()
         expect(page.locator("#chart-memory canvas")).to_be_visible()
