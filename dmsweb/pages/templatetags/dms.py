@@ -23,6 +23,7 @@ from deployments.models import Deployment
 from deployments.selectors import describe_access_denial, visible_to
 from dmsweb.pages.rules import compute_lifetime_bar_length
 from dmsweb.pages.wording.rendering import LONG_ID, render_hint_html, render_hint_text
+from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from dmsweb.pages.wording.rules.terms import capitalize_unless_name, strip_group_prefixes
 from node.actors import invocation
 from node.capability.rules.money import HourlyTotal, parse_money_or_none
@@ -396,6 +397,7 @@ def amount(of: Any) -> SafeString:
 
 
 register.filter("allocation_id", to_public_allocation_id)
+register.filter("without_inner_names", stringfilter(hide_inner_names))
 register.filter("named", stringfilter(replace_dids_with_names))
 
 
