@@ -1,16 +1,19 @@
-"""The read-only admin pages of identities, tokens, anchors and the audit log. Changes need a behavior."""
+"""The read-only admin pages of identities, anchors and the audit log. Changes need a behavior."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from django import forms
 from django.contrib import admin
+from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.contrib.admin.views.main import ChangeList
-from django.db.models import QuerySet
+from django.db.models import Model, QuerySet
 from django.http import HttpRequest
+from django.utils.safestring import SafeString
 
-from capabilities.models import Anchor, AuditEntry, AuditSeal, Context, Identity, Token
+from capabilities.models import Anchor, AuditEntry, AuditSeal, Context, Identity
 from capabilities.paging import KeyPaginator
 
 if TYPE_CHECKING:
@@ -47,6 +50,8 @@ class KeyChangeList(ChangeList):
         super().get_results(request)
         if not self.show_all and not self.multi_page:
             self.result_list = self.paginator.page(1).object_list
+        if isinstance(self.model_admin, ReadOnlyAdmin):
+            self.model_admin.prepare_rows(list(self.result_list))
 
 
 class ReadOnlyAdmin(ModelAdmin):
@@ -56,6 +61,21 @@ class ReadOnlyAdmin(ModelAdmin):
     list_per_page = 25  # most of the time of an admin list goes into drawing its rows
     paginator = KeyPaginator
     list_left_out: tuple[str, ...] = ()
+    # The effect of each destructive action on the rows that its confirmation lists.
+    action_warnings: Mapping[str, str] = {}
+
+    def prepare_rows(self, rows: Sequence[Model]) -> None:
+        """Load what the columns need for all rows of a page. Most lists need nothing."""
+
+    def describe_row(self, row: Any) -> str:
+        """Return the name of a row in the confirmation of an action."""
+        return str(row)
+
+    def action_checkbox(self, obj: Model) -> SafeString:
+        """Draw Django's checkbox with the row's name, which the confirmation shows."""
+        name = self.describe_row(obj)
+        attributes = {"class": "action-select", "aria-label": f"Select {name}", "data-name": name}
+        return forms.CheckboxInput(attributes, lambda value: False).render(ACTION_CHECKBOX_NAME, str(obj.pk))
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[Any]:
         """Return the list that reads keys first."""
@@ -80,6 +100,7 @@ class IdentityAdmin(ReadOnlyAdmin):
     list_select_related = ["user"]
     search_fields = ["name", "did"]
     exclude = ["sealed_key"]
+    change_form_template = "admin/identity.html"
 
 
 @admin.register(Anchor)
@@ -97,22 +118,6 @@ class ContextAdmin(ReadOnlyAdmin):
 
     list_display = ["name", "did", "key_name", "created_at"]
     search_fields = ["name", "did"]
-
-
-@admin.register(Token)
-class TokenAdmin(ReadOnlyAdmin):
-    """Issued capability tokens."""
-
-    list_display = ["owner", "action", "paths", "expires_at", "revoked_at"]
-    list_filter = ["action"]
-    list_select_related = ["owner"]
-    search_fields = ["subject", "issuer", "owner__name"]
-
-    @admin.display(description="capabilities")
-    def paths(self, token: Token) -> str:
-        """Return the first paths of a token, and the number of the others."""
-        shown, more = ", ".join(token.capabilities[:3]), len(token.capabilities) - 3
-        return f"{shown} and {more} more" if more > 0 else shown
 
 
 @admin.register(AuditSeal)

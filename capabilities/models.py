@@ -184,6 +184,7 @@ class Token(Recorded):
     created_at = models.DateTimeField(default=timezone.now, editable=False)
 
     class Meta:
+        verbose_name_plural = "UCAN tokens"
         constraints = [models.UniqueConstraint(fields=["issuer", "subject", "nonce"], name="token_key_once")]
 
     def __str__(self) -> str:

@@ -1,14 +1,14 @@
-"""The admin pages of deployments and allocations. They change things only by invoking behaviors."""
+"""The admin pages of deployments. They change things only by invoking behaviors."""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Any
 
 from django.contrib import admin
 from django.core.exceptions import PermissionDenied
-from django.db.models import QuerySet
+from django.db.models import OuterRef, QuerySet, Subquery
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.safestring import SafeString
 
@@ -22,7 +22,6 @@ from deployments.lifecycle.chain import admin as _chain  # noqa: F401
 from deployments.models import (
     RELATED_DEFERRED_FIELDS,
     AcceptedSite,
-    Allocation,
     AllocationAttempt,
     AllocationSample,
     AllocationSecrets,
@@ -57,7 +56,6 @@ from deployments.placement.queue.views import SET_WEIGHT
 from deployments.placement.queue.views import queue as queue_page
 from deployments.remote import admin as _remote  # noqa: F401  (Django finds only this module by itself)
 from deployments.rules.events import EventKind
-from deployments.spec.ensemble.model import EXECUTORS, AllocationType
 from deployments.storage.dataset import admin as _dataset  # noqa: F401
 from deployments.storage.transfer import admin as _transfer  # noqa: F401
 from deployments.views import (
@@ -74,8 +72,6 @@ from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.models import Reservation
 from node.pages.panel import render_in_admin
 
-RESTART = "/dms/node/allocation/restart"
-STOP = "/dms/node/allocation/stop"
 # The actions of the buttons on the page of a deployment.
 BUTTON_VIEWS = {"shutdown": deployment_shutdown, "start": deployment_start, "delete": deployment_delete}
 
@@ -93,17 +89,6 @@ def invoke_on_deployments(
         invoke_and_report(request, behavior, {"ID": key}, f"Deployment {key[:8]}", success_text)
 
 
-def invoke_on_allocations(
-    request: HttpRequest, behavior: str, rows: QuerySet[Allocation], success_text: str
-) -> None:
-    """Invoke a behavior with each allocation, and show each result."""
-    for row in rows:
-        payload = {"ID": row.deployment_id, "AllocationName": str(row) if row.current else row.instance_name}
-        invoke_and_report(
-            request, behavior, payload, f"Allocation {row} of {row.deployment_id[:8]}", success_text
-        )
-
-
 @admin.register(Deployment)
 class DeploymentAdmin(ReadOnlyAdmin):
     """Deployments."""
@@ -114,6 +99,10 @@ class DeploymentAdmin(ReadOnlyAdmin):
     list_left_out = (*RELATED_DEFERRED_FIELDS, *prefix_related_fields("orchestrator", NODE_DOCUMENTS))
     search_fields = ["name", "id", "owner__name"]
     actions = ["shut_down", "delete_ended"]
+    action_warnings = {
+        "shut_down": "All services and tasks of these deployments stop.",
+        "delete_ended": "This cannot be undone.",
+    }
     change_form_template = "admin/deployment.html"
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
@@ -141,6 +130,10 @@ class DeploymentAdmin(ReadOnlyAdmin):
             raise Http404  # the open page then leads to the list and says why
         page = {"page": build_deployment_page(row)} if row else {}
         return super().change_view(request, object_id, form_url, page | (extra_context or {}))
+
+    def describe_row(self, row: Deployment) -> str:
+        """Name the deployment with its owner."""
+        return f"{row.owner}/{row.name}"
 
     @admin.display(description="id")
     def short(self, row: Deployment) -> str:
@@ -208,74 +201,6 @@ class UpdateAdmin(ReadOnlyAdmin):
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         """Leave out those of deleted deployments."""
         return super().get_queryset(request).filter(deployment__delete_wanted=False)
-
-
-class InstanceFilter(admin.SimpleListFilter):
-    """Lists the instances that serve, unless the person asks for the others."""
-
-    title = "instances"
-    parameter_name = "instances"
-
-    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
-        """Return the choices beside the usual one."""
-        return [("replaced", "Replaced or waiting"), ("all", "All")]
-
-    def choices(self, changelist: Any) -> Iterator[Any]:
-        """Name the usual choice, which Django calls "All"."""
-        usual, *others = super().choices(changelist)
-        yield from ({**usual, "display": "Current"}, *others)
-
-    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        """Return the chosen instances."""
-        return queryset if self.value() == "all" else queryset.filter(current=self.value() != "replaced")
-
-
-@admin.register(Allocation)
-class AllocationAdmin(ReadOnlyAdmin):
-    """Allocations."""
-
-    list_display = [
-        "name",
-        "deployment",
-        "status_shown",
-        "desired",
-        "health",
-        "node",
-        "executor",
-        "reason",
-        "started_at",
-        "ended_at",
-    ]
-    list_filter = [
-        InstanceFilter,
-        "status",
-        build_fixed_values_filter("executor", EXECUTORS),
-        build_fixed_values_filter("type", tuple(AllocationType)),
-    ]
-    list_select_related = ["deployment", "node"]
-    list_left_out = (
-        "spec",
-        *prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS),
-        *prefix_related_fields("node", NODE_DOCUMENTS),
-    )
-    ordering = ["-created_at", "id"]
-    search_fields = ["id", "name"]
-    actions = ["restart", "stop"]
-
-    @admin.display(description="status", ordering="status")
-    def status_shown(self, row: Allocation) -> SafeString:
-        """The status in its colour."""
-        return render_state_badge(row.status)
-
-    @admin.action(description="Restart")
-    def restart(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
-        """Start the chosen allocations again."""
-        invoke_on_allocations(request, RESTART, rows, "is restarted")
-
-    @admin.action(description="Stop permanently")
-    def stop(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
-        """Stop the chosen allocations; the other allocations of their deployments continue."""
-        invoke_on_allocations(request, STOP, rows, "is being stopped")
 
 
 @admin.register(AllocationSample)
@@ -495,6 +420,17 @@ class ReleasableReservationAdmin(ReservationAdmin):
     """The ledger's lines. Each belongs to a deployment, so releasing a line shuts that deployment down."""
 
     actions = ["release"]
+    action_warnings = {"release": "All services and tasks of these deployments stop."}
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        """Add the name of each line's deployment."""
+        names = Deployment.objects.filter(pk=OuterRef("deployment_id")).order_by().values("name")
+        rows: QuerySet[Any] = super().get_queryset(request).annotate(deployment_name=Subquery(names))
+        return rows
+
+    def describe_row(self, row: Any) -> str:
+        """Name the deployment that a release shuts down."""
+        return f"{row.owner}/{row.deployment_name or row.deployment_id[:8]} on {row.node}"
 
     @admin.action(description="Release: shut down the deployments that use these")
     def release(self, request: HttpRequest, rows: QuerySet[Any]) -> None:

@@ -22,7 +22,7 @@ class Site(admin.AdminSite):
 
     def index(self, request: HttpRequest, extra_context: dict[str, object] | None = None) -> TemplateResponse:
         """Show the machines with what they offer, what runs, and the way to everything else."""
-        from dmsweb.pages.admin import build_admin_index_context
+        from dmsweb.pages.admin.index import build_admin_index_context
 
         return super().index(request, build_admin_index_context(request) | (extra_context or {}))
 

@@ -1,4 +1,4 @@
-"""The admin of nodes, their ledger, ports, samples, events and nonces."""
+"""The admin of nodes, their ledger, samples, events and nonces."""
 
 from __future__ import annotations
 
@@ -35,13 +35,11 @@ from node.models import (
     Leadership,
     LoggerSettings,
     NetworkHost,
-    Node,
     NodeEvent,
     Onboarding,
     Outgoing,
     Peer,
     PeerEvent,
-    PortReservation,
     Reservation,
     SeenNonce,
     ShownToken,
@@ -146,12 +144,13 @@ class NodeForm(forms.ModelForm):  # type: ignore[type-arg]
         return allowances
 
 
-@admin.register(Node)
 class NodeAdmin(ReadOnlyAdmin):
-    """Nodes. A root of the node can change its location and allowances; the audit log records it."""
+    """The page of a node. A root can change its location and allowances; the audit log records it.
+
+    `dmsweb.pages.admin.nodes` adds the list, and registers both.
+    """
 
     form = NodeForm
-    list_display = ["name", "hostname", "peer_id", "last_seen_at"]
     search_fields = ["name", "hostname", "peer_id"]
     exclude = ["public_key"]
     readonly_fields = [
@@ -164,7 +163,6 @@ class NodeAdmin(ReadOnlyAdmin):
         "executors",
         "last_seen_at",
     ]
-    fields = [*readonly_fields, "location", "allowances"]
     change_form_template = "admin/node.html"
 
     def get_urls(self) -> list[URLPattern]:
@@ -253,15 +251,6 @@ class ReservationAdmin(ReadOnlyAdmin):
         return render_state_badge(row.state)
 
 
-@admin.register(PortReservation)
-class PortReservationAdmin(ReadOnlyAdmin):
-    """Reserved ports."""
-
-    list_display = ["port", "node", "allocation_id", "heir", "created_at"]
-    list_select_related = ["node"]
-    search_fields = ["=port", "allocation_id"]
-
-
 @admin.register(KeptContainer)
 class KeptContainerAdmin(ReadOnlyAdmin):
     """Ended containers that stay on the nodes."""
@@ -316,6 +305,11 @@ class VolumeAdmin(ReadOnlyAdmin):
     list_select_related = ["node", "owner"]
     search_fields = ["name", "owner__name"]
     actions = ["delete_volumes"]
+    action_warnings = {"delete_volumes": "This cannot be undone."}
+
+    def describe_row(self, row: Volume) -> str:
+        """Name the volume with its owner and node."""
+        return f"{row.name} of {row.owner} on {row.node}"
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         """Leave out deleted volumes, whose files a worker removes a moment later."""

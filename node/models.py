@@ -288,6 +288,7 @@ class PortReservation(models.Model):
     created_at = models.DateTimeField(default=timezone.now, editable=False)
 
     class Meta:
+        verbose_name_plural = "ports"
         constraints = [
             models.UniqueConstraint(
                 fields=["node", "port"], condition=models.Q(heir=False), name="port_held_once"

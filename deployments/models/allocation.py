@@ -33,6 +33,18 @@ SERVING_OR_SPARE = Q(current=True) | Q(spare=True, desired__in=[Desired.HOLD, De
 RESTARTING = Q(desired=Desired.RUN) & (Q(desired_attempt__gt=F("attempt")) | Q(restart_at__isnull=False))
 # The instance was evicted and waits for its machine; see `Allocation.paused`.
 PAUSED_INSTANCE = Q(evicted=True, desired=Desired.STOP) & ~Q(status=states.AllocationStatus.COMPLETED)
+# `Allocation.standing` for queries.
+STANDING = models.Case(
+    models.When(
+        status=states.AllocationStatus.PENDING, desired=Desired.STANDBY, then=models.Value("standby")
+    ),
+    models.When(PAUSED_INSTANCE, status__in=sorted(ALLOCATION_TERMINAL), then=models.Value("paused")),
+    models.When(status=states.AllocationStatus.FAILED, reason=Cause.EVICTED, then=models.Value("evicted")),
+    models.When(
+        status=states.AllocationStatus.RUNNING, node__lost_at__isnull=False, then=models.Value("node lost")
+    ),
+    default=F("status"),
+)
 # A site that was offline learns late that an instance has ended, and only then can fetch its log and results.
 END_KNOWN_AT = Coalesce("end_reported_at", "ended_at")
 

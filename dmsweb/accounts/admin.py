@@ -154,6 +154,13 @@ class ApiTokenAdmin(ReadOnlyAdmin):
     list_select_related = ["user"]
     exclude = ["digest"]
     actions = ["revoke"]
+    action_warnings = {
+        "revoke": "Programs with these tokens lose their access at once. This cannot be undone."
+    }
+
+    def describe_row(self, row: ApiToken) -> str:
+        """Name the token with its owner."""
+        return f"{row.name or row.token_key} of {row.user}"
 
     @admin.action(description="Revoke")
     def revoke(self, request: HttpRequest, rows: QuerySet[Any]) -> None:

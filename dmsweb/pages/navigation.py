@@ -21,7 +21,7 @@ DEPLOYMENTS: Final = "/dms/node/deployment/list"
 
 @dataclass(frozen=True, slots=True)
 class NavigationPage:
-    """A page of the navigation. `key` is the letter after `g` that opens it."""
+    """A page of the navigation. `key` is the letter after `g` that opens it. The search knows its `alias`, too."""
 
     title: str
     route: str
@@ -29,8 +29,15 @@ class NavigationPage:
     needs: str = ""
     key: str = ""
     below: tuple[NavigationPage, ...] = ()
+    alias: str = ""
 
 
+ADMIN_LISTS: Final = (
+    NavigationPage("Nodes", "admin:node_node_changelist", "server-2", STAFF),
+    NavigationPage("Allocations", "admin:deployments_allocation_changelist", "box", STAFF),
+    NavigationPage("Ports", "admin:node_portreservation_changelist", "plug", STAFF),
+    NavigationPage("UCAN tokens", "admin:capabilities_token_changelist", "certificate", STAFF),
+)
 SECTIONS: Final = {
     "": (
         NavigationPage("Home", "overview", "home", key="o"),
@@ -87,18 +94,13 @@ SECTIONS: Final = {
             "p",
             below=(
                 NavigationPage("Teams", "teams", needs="/dms/team/list"),
-                NavigationPage("Capabilities", "capabilities", key="c"),
+                NavigationPage("Capabilities", "capabilities", key="c", alias="UCAN tokens"),
             ),
         ),
         NavigationPage("Activity", "audit", "activity", ROOT, "a"),
         NavigationPage("Backups", "backups", "archive", "/dms/backup/status"),
-        NavigationPage(
-            "Settings",
-            "settings",
-            "settings",
-            "/dms/site/settings/get",
-            below=(NavigationPage("Admin panel", "admin:index", needs=STAFF),),
-        ),
+        NavigationPage("Settings", "settings", "settings", "/dms/site/settings/get"),
+        NavigationPage("Admin panel", "admin:index", "shield-lock", STAFF, below=ADMIN_LISTS),
     ),
 }
 
@@ -112,6 +114,7 @@ class SidebarEntry:
     icon: str
     key: str
     below: tuple[SidebarEntry, ...]
+    alias: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +140,9 @@ def build_navigation(identity: Identity, path: str, *, staff: bool) -> Navigatio
                 granted[page.needs] = can_invoke(identity, page.needs)
             if not granted[page.needs]:
                 continue
-            all_entries.append(SidebarEntry(page.title, reverse(page.route), page.icon, page.key, below))
+            all_entries.append(
+                SidebarEntry(page.title, reverse(page.route), page.icon, page.key, below, page.alias)
+            )
             yield all_entries[-1]
 
     sections = [

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from django.contrib import admin
 from django.contrib.auth.decorators import login_required
 from django.db.models import Case, Model, Q, QuerySet, When
 from django.http import HttpRequest, HttpResponse
@@ -71,14 +72,32 @@ def search(request: HttpRequest) -> HttpResponse:
     query = request.GET.get("q", "").replace("\x00", "").strip()[:SEARCH_MAX]
     groups = []
     if query:
-        pages = build_navigation(identity, "", staff=bool(getattr(request.user, "is_staff", False))).pages
-        page_hits = [SearchHit(page.title, page.url) for page in pages if query.lower() in page.title.lower()]
         groups = [
             group
-            for group in (*_search_each_kind(identity, query), SearchGroup("Pages", "arrow-right", page_hits))
+            for group in (*_search_each_kind(identity, query), *_search_pages(request, identity, query))
             if group.hits
         ]
     return render(request, "pages/search.html", {"words": query, "found": groups})
+
+
+def _search_pages(request: HttpRequest, identity: Identity, query: str) -> Iterator[SearchGroup]:
+    """Yield the matching pages of the navigation, and the admin panel's lists for those who may open them."""
+    staff, needle = admin.site.has_permission(request), query.lower()
+    admin_hits = [
+        SearchHit(str(table["name"]), table["admin_url"])
+        for app in (admin.site.get_app_list(request) if staff else ())
+        for table in app["models"]
+        if table["admin_url"] and needle in table["name"].lower()
+    ]
+    admin_hits.sort(key=lambda hit: len(hit.name))
+    admin_urls = {hit.url for hit in admin_hits}
+    page_hits = [
+        SearchHit(page.title, page.url, page.alias)
+        for page in build_navigation(identity, "", staff=staff).pages
+        if needle in f"{page.title} {page.alias}".lower() and page.url not in admin_urls
+    ]
+    yield SearchGroup("Pages", "arrow-right", page_hits)
+    yield SearchGroup("Admin lists", "shield-lock", admin_hits, reverse("admin:index"))
 
 
 def _search_each_kind(identity: Identity, query: str) -> Iterator[SearchGroup]:

@@ -23,12 +23,12 @@ nodes:
 
 def test_the_panel_does_the_main_job_alone(window: Visitor) -> None:
     page = window.open("/")
-    page.get_by_role("link", name="Settings").click()
     page.get_by_role("link", name="Admin panel").click()
     page.wait_for_url("**/admin/")
     visited: list[str] = []
     page.on("framenavigated", lambda frame: visited.append(frame.url))
     page.get_by_role("button", name=re.compile("^Stop offering ")).click()
+    page.get_by_role("dialog", name="Stop offering").get_by_role("button", name="Stop offering").click()
     expect(page.locator("#panel-nodes")).to_contain_text("nothing yet")
 
     page.get_by_role("link", name=re.compile("^Offer ")).click()
@@ -46,8 +46,12 @@ def test_the_panel_does_the_main_job_alone(window: Visitor) -> None:
     expect(page.locator("#log-text")).to_contain_text("tick")
 
     page.get_by_role("button", name="Stop").click()
+    page.get_by_role("dialog", name="Stop admin/from-the-panel?").get_by_role("button", name="Stop").click()
     expect(page.get_by_role("button", name="Start again")).to_be_visible()
     page.get_by_role("button", name="Delete").click()
+    page.get_by_role("dialog", name="Delete admin/from-the-panel?").get_by_role(
+        "button", name="Delete"
+    ).click()
     expect(page.get_by_role("status").first).to_contain_text("from-the-panel is deleted")
     assert visited
     assert [url for url in visited if "/admin/" not in url] == []

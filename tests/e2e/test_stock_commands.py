@@ -130,6 +130,7 @@ def test_four_lines_run_the_example_in_the_dashboard_and_in_the_admin(stock: Sto
         assert "hello from" in stock.site.cli("logs", "hello").stdout
 
         window.open("/admin/").get_by_role("button", name=re.compile("^Stop offering ")).click()
+        page.get_by_role("dialog", name="Stop offering").get_by_role("button", name="Stop offering").click()
         stock.site.cli("delete", "hello")
         page.get_by_role("link", name=re.compile("^Offer ")).click()
         onboard(page)

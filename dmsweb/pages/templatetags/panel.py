@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from django import template
@@ -10,8 +10,9 @@ from django.contrib import admin
 from django.contrib.admin.helpers import AdminReadonlyField
 from django.db import DEFAULT_DB_ALIAS, models
 from django.http import HttpRequest
-from django.utils.html import format_html, format_html_join
+from django.utils.html import format_html, format_html_join, strip_tags
 from django.utils.safestring import SafeString
+from django.utils.text import capfirst
 
 register = template.Library()
 NOTHING = "–"
@@ -22,6 +23,17 @@ def rows_in(request: HttpRequest, listed: Mapping[str, Any]) -> str:
     """Return the number of rows for an entry of `app_list`. Nonces last minutes in a database of their own."""
     rows = admin.site.get_model_admin(listed["model"]).get_queryset(request)
     return f"{rows.count():,}" if rows.db == DEFAULT_DB_ALIAS else ""
+
+
+@register.filter
+def label_cells(cells: Sequence[SafeString], headers: Sequence[Mapping[str, object]]) -> SafeString:
+    """Add its column's title to each cell that Django has drawn. A phone shows rows as cards with these labels."""
+    tag_end = len("<td")
+    parts = (
+        (SafeString(cell[:tag_end]), capfirst(strip_tags(str(header["text"]))), SafeString(cell[tag_end:]))
+        for cell, header in zip(cells, headers, strict=True)
+    )
+    return format_html_join("", '{} data-label="{}"{}', parts)
 
 
 @register.filter

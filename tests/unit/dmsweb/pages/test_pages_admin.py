@@ -111,7 +111,7 @@ def test_allocations_are_controlled_through_the_door(people, action, why):
     assert row.stopping
     assert why in row.restart_why
     assert bool(row.restart_why) is bool(why)
-    assert f"Allocation {row} of {deployment.pk[:8]} is " in answer.content.decode()
+    assert f"Allocation hello of bob/of-bob on {row.node} is " in answer.content.decode()
     entry = AuditEntry.objects.get(path=f"/dms/node/allocation/{action}")
     assert (entry.source, entry.actor, entry.outcome) == ("admin", people.identity("alice").did, "allowed")
     # What has ended is refused, and the person reads why.

@@ -1,0 +1,297 @@
+"""The admin's main lists: their cells, filters, links and actions, and their number of queries."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+from html import unescape
+from itertools import product
+
+import pytest
+from django.contrib import admin
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
+
+from capabilities.models import AuditEntry, Token
+from capabilities.selectors import select_token_by_key
+from capabilities.services import delegate_capabilities, grant_capabilities
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation, Deployment, Part
+from deployments.models.allocation import STANDING, Desired
+from node.actors.invocation import can_invoke
+from node.models import BenchmarkRun, Node, Onboarding, PortReservation
+from tests.unit.deployments import world
+from tests.unit.deployments.world import GIB
+from tests.unit.dmsweb.gpu_pc import make_job
+
+pytestmark = pytest.mark.slow
+
+NODES = "/admin/node/node/"
+ALLOCATIONS = "/admin/deployments/allocation/"
+PORTS = "/admin/node/portreservation/"
+TOKENS = "/admin/capabilities/token/"
+LISTS = (NODES, ALLOCATIONS, PORTS, TOKENS)
+DRAIN = "/dms/node/drain"
+
+
+def extract_text(html):
+    return " ".join(unescape(re.sub(r"<[^>]+>", " ", html)).split())
+
+
+def read_rows(client, path, **query):
+    response = client.get(path, query)
+    assert response.status_code == 200
+    rows = [
+        re.findall(r'<t[dh] data-label="([^"]+)"[^>]*>(.*?)</t[dh]>', row)
+        for row in response.text.split("<tr>")
+    ]
+    return [{label: extract_text(cell) for label, cell in row} for row in rows if row]
+
+
+def start_service(people, owner, name, inner_port=8080, cores=0.25):
+    service = world.allocation("service", executor="docker", execution={"type": "docker", "image": "app:1"})
+    service["resources"]["cpu"]["cores"] = cores
+    ensemble = world.ensemble({name: service}, metadata={"name": f"{name}-app"})
+    ensemble["nodes"]["here"]["ports"] = [{"public": 0, "private": inner_port, "allocation": name}]
+    deployment = world.submit(people.node, people.identity(owner), ensemble)
+    deployment_advance(deployment.pk)
+    world.started(deployment.allocations.get())
+    deployment_advance(deployment.pk)
+    return deployment.allocations.get()
+
+
+def add_node(name):
+    node = Node.objects.create(identity=world.make_owner(name), name=name, peer_id=name, cid=name)
+    Onboarding.objects.create(node=node, cpu_centicores=800, ram_bytes=32 * GIB, disk_bytes=GIB)
+    return node
+
+
+def grant_and_delegate(people):
+    bob = people.identity("bob")
+    granted = grant_capabilities(people.node.identity, bob.did, [DRAIN], timedelta(days=20))
+    delegated = delegate_capabilities(bob, people.identity("charlie").did, [DRAIN], timedelta(days=5))
+    return [select_token_by_key(token.key).get() for token in (granted, delegated)]
+
+
+@pytest.fixture
+def client(people):
+    return people.client("alice")
+
+
+@pytest.fixture
+def web(people):
+    start_service(people, "charlie", "store", 5432, cores=1)
+    return start_service(people, "bob", "web")
+
+
+def test_sidebar_and_search_offer_the_panel_only_to_administrators(people, client):
+    bob = people.client("bob")
+    assert '<a class="side-entry" href="/admin/"' in client.get("/").text
+    assert client.get("/search/?q=UCAN").text.count(f'class="menu-item" href="{TOKENS}"') == 1
+    results = bob.get("/search/?q=ucan")
+    assert [hit.name for group in results.context["found"] for hit in group.hits] == ["Capabilities"]
+    assert 'href="/admin/' not in results.text
+    assert {bob.get(path).status_code for path in LISTS} == {302}
+    assert len(read_rows(client, TOKENS, q="UCAN")) == Token.objects.count()
+
+
+def test_first_page_counts_the_rows_of_the_main_lists(client, web):
+    text = extract_text(client.get("/admin/").text)
+    tokens = len(read_rows(client, TOKENS))
+    assert (
+        f"Nodes 1 1 ready Allocations 2 2 running Ports 2 on 1 node UCAN tokens {tokens} {tokens} in force"
+        in text
+    )
+
+
+def test_nodes_show_and_filter_used_and_free_resources(people, client, web):
+    add_node("spare")
+    (row,) = read_rows(client, NODES, state="ready")
+    assert (row["State"], row["Cores"], row["Memory"]) == (
+        "Ready",
+        "1.25 of 2 used 0.75 free",
+        "0.5 of 8 GiB used 7.5 GiB free",
+    )
+    assert read_rows(client, NODES, cores="used")[0]["Name"] == people.node.name
+    for query in ({"cores": "1"}, {"cores": "unused"}, {"memory": "16"}, {"state": "unknown"}):
+        assert [row["Name"] for row in read_rows(client, NODES, **query)] == ["spare"]
+    assert read_rows(client, NODES, gpus="unused") == []
+
+
+def test_held_gpu_is_not_free(pc, client):
+    pc.onboard()
+    assert read_rows(client, NODES, gpus="1")[0]["GPUs"] == "0 of 2 used 2 free"
+    pc.place(make_job(1))
+    assert read_rows(client, NODES, gpus="used")[0]["GPUs"] == "1 of 2 used 1 free"
+    assert "1 GPU" in read_rows(client, ALLOCATIONS, resources="gpu")[0]["Resources"]
+
+
+def test_node_actions_invoke_behaviors_on_the_selected_node(client):
+    spare = add_node("spare")
+    Node.objects.update(last_seen_at=timezone.now())
+    for action, draining in (("benchmark", []), ("drain", [spare]), ("drain", [spare]), ("resume", [])):
+        client.post(NODES, {"action": action, "_selected_action": [spare.pk]})
+        assert list(Node.objects.exclude(draining_at=None)) == draining
+    assert BenchmarkRun.objects.get().node == spare
+    audited = AuditEntry.objects.filter(source="admin", outcome="allowed").values_list("path", flat=True)
+    assert sorted(audited) == ["/dms/node/benchmark", DRAIN, DRAIN]
+
+
+def test_allocations_show_and_filter_who_runs_what(people, client, web):
+    expected = {"Deployment": "web-app", "Owner": "bob", "Node": people.node.name, "State": "Running"}
+    for query in ({"owner": web.owner_id}, {"deployment": web.deployment_id}, {"q": "bob"}):
+        (row,) = read_rows(client, ALLOCATIONS, **query)
+        assert expected.items() <= row.items()
+        assert row["Resources"] == "0.25 cores · 0.25 GiB · 1 GiB disk"
+    assert [row["Name"] for row in read_rows(client, ALLOCATIONS, resources="1-cores")] == ["store"]
+    for query in ({"node": add_node("spare").pk}, {"resources": "gpu"}, {"resources": "4-gib"}):
+        assert read_rows(client, ALLOCATIONS, **query) == []
+    assert len(read_rows(client, ALLOCATIONS, status__exact="running")) == 2
+
+
+def test_allocation_state_is_filtered_by_its_word(client, web):
+    def list_states(word):
+        return [row["State"] for row in read_rows(client, ALLOCATIONS, state=word)]
+
+    Allocation.objects.filter(pk=web.pk).update(status="terminated")
+    assert list_states("stopped") == ["Stopped"]
+    Deployment.objects.filter(pk=web.deployment_id).update(asleep_at=timezone.now())
+    assert (list_states("stopped"), list_states("sleeping")) == ([], ["Sleeping"])
+    Node.objects.update(lost_at=timezone.now())
+    assert (list_states("running"), list_states("not answering")) == ([], ["Not answering"])
+
+
+def test_allocation_on_a_lost_site_is_not_shown_as_running(client, web):
+    lent = add_node("lent")
+    Node.objects.filter(pk=lent.pk).update(site=lent.identity.did)
+    Allocation.objects.filter(pk=web.pk).update(node=lent)
+    Part.objects.create(deployment=web.deployment, site=lent.identity.did, epoch=1, lost_at=timezone.now())
+    assert [row["Node"] for row in read_rows(client, ALLOCATIONS, state="not answering")] == ["lent"]
+
+
+def test_standing_is_the_same_in_queries_and_on_rows(web):
+    rows = Allocation.objects.filter(pk=web.pk)
+    for status, desired, evicted in product(Allocation.Status, Desired, (None, True)):
+        rows.update(status=status, desired=desired, evicted=evicted, reason="evicted" if evicted else "")
+        row = rows.annotate(queried=STANDING).get()
+        assert row.queried == row.standing
+
+
+def test_logs_link_selects_the_allocation(client, web):
+    (link,) = re.findall(r'href="([^"]+)">Logs', client.get(ALLOCATIONS, {"q": "bob"}).text)
+    assert " selected>web</option>" in client.get(link, follow=True, headers={"Accept": "text/html"}).text
+
+
+def test_port_leads_to_its_holder(client, web):
+    (binding,) = web.bindings
+    expected = {
+        "Public port": str(binding.public),
+        "Inner port": "8080/tcp",
+        "Deployment": "web-app",
+        "Service": "web",
+        "Owner": "bob",
+    }
+    searches = [("q", word) for word in (binding.public, 8080, "bob", "web-app")]
+    filters = {
+        "port": binding.public,
+        "inner": 8080,
+        "owner": web.owner_id,
+        "service": "web",
+        "deployment": web.deployment_id,
+    }
+    for name, value in (*searches, *filters.items()):
+        (row,) = read_rows(client, PORTS, **{name: value})
+        assert expected.items() <= row.items()
+
+
+def test_port_without_an_allocation_is_listed(people, client):
+    PortReservation.objects.create(node=people.node, port=20000, allocation_id="bid")
+    (row,) = read_rows(client, PORTS)
+    assert (row["Service"], row["State"]) == ("–", "Reserved")
+
+
+def test_tokens_show_and_filter_their_chain(people, client):
+    _, delegated = grant_and_delegate(people)
+    expected = {
+        "Issuer": "bob",
+        "Subject": "charlie",
+        "Capabilities": DRAIN,
+        "Delegation chain": f"{people.node.name} → bob → charlie",
+    }
+    for query in (
+        {"chain": "delegated"},
+        {"issuer": delegated.issuer},
+        {"expiry": 7},
+        {"q": "bob charlie"},
+        {"owner": delegated.owner_id, "capability": DRAIN},
+    ):
+        (row,) = read_rows(client, TOKENS, **query)
+        assert expected.items() <= row.items()
+    grant_capabilities(people.node.identity, delegated.subject, ["/dms/node"], timedelta(days=1))
+    assert "/dms/node" in [row["Capabilities"] for row in read_rows(client, TOKENS, capability=DRAIN)]
+
+
+def test_revoking_names_and_ends_the_delegated_tokens(people, client):
+    granted, _ = grant_and_delegate(people)
+    assert f'of bob for {DRAIN}, and what was delegated from it to charlie"' in client.get(TOKENS).text
+    assert can_invoke(people.identity("charlie"), DRAIN)
+    client.post(TOKENS, {"action": "revoke", "_selected_action": [granted.pk]})
+    assert not can_invoke(people.identity("charlie"), DRAIN)
+    for state, subjects in (("revoked", ["bob"]), ("void", ["charlie"]), ("in force", [])):
+        assert [row["Subject"] for row in read_rows(client, TOKENS, state=state, q=DRAIN)] == subjects
+
+
+def test_every_destructive_action_has_a_warning():
+    unwarned = {
+        action
+        for page in admin.site._registry.values()
+        for action in page.actions or ()
+        if action not in page.action_warnings
+    }
+    assert unwarned == {"benchmark", "resume"}
+
+
+@pytest.mark.parametrize("path", LISTS)
+def test_links_open_and_names_stay_text(people, client, web, path):
+    grant_and_delegate(people)
+    for model in (Node, type(web.owner)):
+        model.objects.filter(name=people.node.name).update(name='"><i>box')
+    table = client.get(path).text.partition('id="result_list"')[2].partition("</table>")[0]
+    assert "&lt;i&gt;box" in table and "<i>" not in table
+    for link in set(map(unescape, re.findall(r'<a [^>]*href="([^"]+)"', table))):
+        assert client.get(path + link if link.startswith("?") else link).status_code == 200, link
+
+
+@pytest.mark.parametrize("path", LISTS)
+def test_unknown_filter_value_matches_nothing(client, web, path):
+    for spec in client.get(path).context["cl"].filter_specs:
+        if name := getattr(spec, "parameter_name", "").replace("instances", ""):
+            assert read_rows(client, path, **{name: "x" * 30}) == [], name
+
+
+def test_queries_do_not_grow_with_the_rows(people, client, web):
+    def count_queries():
+        counts = {}
+        for path in (
+            *LISTS,
+            "/admin/",
+            f"{NODES}?state=unknown&cores=1",
+            f"{PORTS}?q=8080",
+            f"{TOKENS}?state=in+force",
+        ):
+            client.get(path)  # fills the caches
+            with CaptureQueriesContext(connection) as queries:
+                assert client.get(path).status_code == 200
+            counts[path] = len(queries)
+        return counts
+
+    grant_and_delegate(people)
+    add_node("spare")
+    few = count_queries()
+    for number in range(4):
+        start_service(people, "alice", f"more{number}", cores=0.1)
+    for number in range(4):
+        grant_and_delegate(people)
+        add_node(f"spare{number}")
+    assert count_queries() == few
