@@ -13,7 +13,7 @@ from django.views.decorators.http import require_safe
 from capabilities.caller import get_caller_identity
 from capabilities.people.join_requests import list_managed_join_requests
 from deployments.lifecycle.array_selectors import arrays_visible_to
-from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment
+from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment, DeploymentEvent
 from deployments.pages.actions.rows import build_row_actions
 from deployments.pages.arrays.lines import ArrayLine, count_arrays_by_state, list_array_lines
 from deployments.pages.listing import (
@@ -23,6 +23,7 @@ from deployments.pages.listing import (
     select_list_columns,
 )
 from deployments.pages.quota import build_quota_meters
+from deployments.pages.rules.repetitions import drop_repeated_events
 from deployments.placement.pool.messages import PoolRequest
 from deployments.placement.pool.views import load_visible_pool
 from deployments.remote.lending.views import build_lending_banner
@@ -59,7 +60,8 @@ def overview(request: HttpRequest) -> HttpResponse:
             "-created_at"
         )
         unfinished += list(ended[: SHOWN - len(unfinished)])
-    lines = list_latest_events(identity, SHOWN) if invocation.can_invoke(identity, INFO) else []
+    # Up to half of the events only repeat another.
+    lines = list_latest_events(identity, 2 * SHOWN) if invocation.can_invoke(identity, INFO) else []
     # The same queries read the deployments of the table and those that only an event names.
     others = {line.deployment for line in lines} - set(unfinished)
     rows = build_deployment_rows([*unfinished, *others])
@@ -70,7 +72,7 @@ def overview(request: HttpRequest) -> HttpResponse:
     totals = count_deployments_by_state(
         visible.filter(pk__in=counted), count_arrays_by_state(counted_arrays) if newest else {}
     )
-    recent: list[object] = [*lines]
+    recent: list[object] = [*_list_distinct_events(lines, rows)]
     if node is not None:
         recent += list(node_events_visible_to(identity).filter(node=node).order_by("-at", "-id")[:SHOWN])
     recent.sort(key=lambda event: event.at, reverse=True)  # type: ignore[attr-defined]
@@ -105,6 +107,15 @@ def home_free(request: HttpRequest) -> HttpResponse:
         "live": True,
     }
     return render(request, "node/pool_totals.html", context)
+
+
+def _list_distinct_events(events: list[DeploymentEvent], rows: list[DeploymentRow]) -> list[DeploymentEvent]:
+    """Return the events, newest first, without those that repeat another of their deployment."""
+    distinct: set[DeploymentEvent] = set()
+    for row in rows:
+        timeline = [event for event in reversed(events) if event.deployment_id == row.deployment.pk]
+        distinct.update(drop_repeated_events(timeline, has_one_allocation=row.allocations == 1))
+    return [event for event in events if event in distinct]
 
 
 def _build_sort_key(line: DeploymentRow | ArrayLine) -> tuple[bool, datetime]:

@@ -153,7 +153,8 @@ class PortAdmin(DetailedAdmin[PortHolder]):
     ordering = ["port", "node__name", "heir"]
     search_fields = ["allocation_id"]
     search_help_text = "Port or name"
-    readonly_fields = ("deployment", "service", "owner", "inner_port")
+    readonly_fields = ("deployment", "service", "owner", "inner_port", "state")
+    exclude = ["heir"]  # the state says it in words
 
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Any], search_term: str

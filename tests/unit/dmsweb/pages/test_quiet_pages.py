@@ -37,6 +37,7 @@ def test_a_failure_has_one_badge_one_sentence_and_one_event(people, cause):
     assert "everything has started" not in overview
     page = people.client("bob").get(f"/deployments/{deployment.pk}/details/").context["page"]
     assert sum("failed" in line.event.text for line in page.timeline) == 1
+    assert sum("failed" in event.text for event in people.client("bob").get("/").context["events"]) == 1
 
 
 def test_what_happens_again_is_listed_again():
