@@ -11,6 +11,7 @@ from django.contrib.messages.middleware import MessageMiddleware
 from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, HttpResponsePermanentRedirect
 from django.middleware.common import CommonMiddleware
 from django.shortcuts import render
+from django.utils.cache import patch_cache_control
 
 from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Refusal
@@ -56,6 +57,19 @@ class PageMessagesMiddleware(MessageMiddleware):
     def process_response(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
         """Store what messages remain, unless a live page has asked."""
         return response if "X-Live" in request.headers else super().process_response(request, response)
+
+
+class LiveFragmentMiddleware:
+    """Keeps the frameless answer to a live page out of caches. It has the page's address, so Back would show it."""
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
+        self.get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponse:
+        response = self.get_response(request)
+        if "X-Live" in request.headers:
+            patch_cache_control(response, no_store=True)
+        return response
 
 
 POLICY = (

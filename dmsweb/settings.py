@@ -116,6 +116,7 @@ MIDDLEWARE = [
     "django_htmx.middleware.HtmxMiddleware",
     "allauth.account.middleware.AccountMiddleware",
     "dmsweb.middleware.SecurityPolicyMiddleware",
+    "dmsweb.middleware.LiveFragmentMiddleware",
     "dmsweb.api.idempotency.IdempotencySupportMiddleware",
     "dmsweb.api.streams.StreamRightMiddleware",
     "dmsweb.middleware.RefusedMiddleware",

@@ -16,7 +16,7 @@ from deployments.access.open.probes import PROBES
 from deployments.access.open.routes import resolve_service_name
 from deployments.entry.manifest import build_deployment_manifest
 from deployments.lifecycle.allocation.rules.health import is_ready_for_dependents
-from deployments.lifecycle.version.selectors import load_sleep_timeout_s
+from deployments.lifecycle.version.selectors import find_readable_ensemble, load_sleep_timeout_s
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent, Update
 from deployments.pages.change.progress import (
     MoveProgress,
@@ -198,6 +198,15 @@ class DeploymentPage:
     def warnings(self) -> list[Problem]:
         """The warnings about where its allocations are."""
         return list_placement_warnings(self.deployment)
+
+    @property
+    def passes_on_results(self) -> bool:
+        """Whether it is a job of this site whose results a later job can mount."""
+        deployment = self.deployment
+        if deployment.site or not deployment.only_tasks:
+            return False
+        ensemble = find_readable_ensemble(deployment.version_id)
+        return ensemble is not None and any(spec.results for spec in ensemble.allocations.values())
 
     @cached_property
     def has_failures(self) -> bool:

@@ -16,7 +16,7 @@ from django.utils.http import urlencode
 from django.views.decorators.http import require_safe
 
 from capabilities.caller import get_caller_identity
-from capabilities.models import Identity
+from capabilities.models import Identity, Token
 from deployments.lifecycle.array_selectors import arrays_visible_to
 from deployments.operations.schedule.selectors import list_schedules
 from deployments.selectors import list_deployments
@@ -26,10 +26,13 @@ from deployments.storage.volume.selectors import volumes_visible_to
 from dmsweb.accounts.models import User
 from dmsweb.pages.navigation import DEPLOYMENTS, build_navigation
 from node.actors.invocation import can_invoke
+from node.models import PortReservation
 from node.pages.storage_lists import SEARCH_MAX
 from node.selectors import nodes_visible_to, peers_visible_to
 
 SHOWN: Final = 6
+# A shorter text would match keys by chance.
+KEY_ENDING_MIN: Final = 4
 Row = TypeVar("Row", bound=Model)
 
 
@@ -90,6 +93,8 @@ def _search_pages(request: HttpRequest, identity: Identity, query: str) -> Itera
         if table["admin_url"] and needle in table["name"].lower()
     ]
     admin_hits.sort(key=lambda hit: len(hit.name))
+    if staff:
+        admin_hits += _search_ports_and_tokens(query)
     admin_urls = {hit.url for hit in admin_hits}
     page_hits = [
         SearchHit(page.title, page.url, page.alias)
@@ -98,6 +103,15 @@ def _search_pages(request: HttpRequest, identity: Identity, query: str) -> Itera
     ]
     yield SearchGroup("Pages", "arrow-right", page_hits)
     yield SearchGroup("Admin lists", "shield-lock", admin_hits, reverse("admin:index"))
+
+
+def _search_ports_and_tokens(query: str) -> Iterator[SearchHit]:
+    """Yield the admin's lists that have this port, or a token for a key with this ending."""
+    if query.isdecimal() and PortReservation.objects.filter(port=int(query)).exists():
+        yield SearchHit(f"Port {query}", reverse("admin:node_portreservation_changelist", query={"q": query}))
+    if len(query) >= KEY_ENDING_MIN and Token.objects.filter(subject__endswith=query).exists():
+        url = reverse("admin:capabilities_token_changelist", query={"q": query})
+        yield SearchHit("UCAN tokens of this key", url)
 
 
 def _search_each_kind(identity: Identity, query: str) -> Iterator[SearchGroup]:

@@ -12,7 +12,7 @@ from django.utils.http import content_disposition_header, http_date
 from capabilities.rules.refusal import Refusal
 from deployments.access.browse.services import FileBrowser
 from deployments.access.sharing.checks import CheckedStream
-from deployments.lifecycle.allocation.logs import ThreadedChunkStream
+from deployments.lifecycle.allocation.logs import ThreadedChunkStream, format_safe_file_stem
 from deployments.rules.browsing import PICTURE_MAX_BYTES, detect_image_type, validate_file_path
 from deployments.spec.formats.archives import sanitize_archive
 
@@ -35,7 +35,9 @@ def build_download_response(browser: FileBrowser, path: str) -> HttpResponseBase
         if refusal.code != NOT_A_FILE:
             raise
     file_info, chunks = browser.start_operation("pack", path)
-    name = file_info["name"] if file_info["name"] != "." else str(browser.allocation or browser.volume)
+    name = file_info["name"]
+    if name == ".":
+        name = format_safe_file_stem(browser.allocation) if browser.allocation else str(browser.volume)
 
     def iter_sanitized() -> Iterator[bytes]:
         with closing(chunks):

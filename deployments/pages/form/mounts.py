@@ -33,6 +33,7 @@ class MountOption:
     label: str
     group: str
     state: str = ""
+    work_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -126,6 +126,7 @@ def build_summary_context(
     }
     if summary.plan:
         trial = summary.plan.trial
+        context["results"] = [path for spec in trial.ensemble.allocations.values() for path in spec.results]
         context["datasets"] = list(iter_dataset_mounts(trial.ensemble.allocations.values()))
         try:
             context["waits"] = preview_waits(identity, trial.deployment.name, trial.ensemble, options)
@@ -226,7 +227,7 @@ def build_form_context(
 def _format_kept_query(request: HttpRequest, draft: DeploymentDraft) -> str:
     """Return the end of a query that keeps the chosen machine and data when the person picks another template."""
     kept = {"on": draft.pinned or draft.machine} | {
-        key: request.GET.get(key, "") for key in ("dataset", "volume")
+        key: request.GET.get(key, "") for key in ("dataset", "volume", "after")
     }
     return "".join(f"&{urlencode({key: value})}" for key, value in kept.items() if value)
 

@@ -26,6 +26,7 @@ from deployments.selectors import ID_SHORT, list_deployments
 from deployments.spec.ensemble.model import Ensemble
 
 NEWEST_SHOWN: Final = 100
+RESULTS_PATH: Final = "/in"
 JOBS, ARRAYS, SCHEDULES, SERVICES = GROUPS = ("Jobs", "Arrays", "Latest run of a schedule", "Services")
 
 
@@ -50,6 +51,12 @@ def list_predecessor_options(viewer: Identity) -> list[MountOption]:
     schedules = viewer.schedules.filter(service=None).values_list("name", flat=True)
     options += (MountOption(name, name, SCHEDULES) for name in schedules if name not in by_name)
     return sorted(options, key=lambda option: GROUPS.index(option.group))
+
+
+def format_results_choice(viewer: Identity, work_id: str) -> str:
+    """Return the choice that waits for this work and mounts its results. A name is used if it means this work."""
+    names = (option.value for option in list_predecessor_options(viewer) if option.work_id == work_id)
+    return str(MountRow(next(names, work_id), RESULTS_PATH))
 
 
 def preview_waits(owner: Identity, name: str, ensemble: Ensemble, options: DeployFormOptions) -> list[Wait]:
@@ -91,5 +98,5 @@ def _iter_recent_work(viewer: Identity) -> Iterator[tuple[ChainedWork, str]]:
 
 def _build_option(work: ChainedWork, value: str, label: str, state: str) -> MountOption:
     if isinstance(work, Array):
-        return MountOption(value, label, ARRAYS, state)
-    return MountOption(value, label, JOBS if work.only_tasks else SERVICES, state)
+        return MountOption(value, label, ARRAYS, state, work.pk)
+    return MountOption(value, label, JOBS if work.only_tasks else SERVICES, state, work.pk)

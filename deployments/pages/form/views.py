@@ -43,7 +43,7 @@ from deployments.pages.form.page import (
     build_form_context,
     build_summary_context,
 )
-from deployments.pages.form.predecessors import format_waits
+from deployments.pages.form.predecessors import format_results_choice, format_waits
 from deployments.pages.form.repository import translate_repository
 from deployments.pages.form.summary import DeployFormOptions
 from deployments.placement.consent.rules import CONSENT_NEEDED, Machines
@@ -198,12 +198,14 @@ def _render_initial_form(request: HttpRequest) -> HttpResponse:
         (candidate for candidate in load_examples() if candidate.name == query.get("example")), None
     ):
         return _render_form(request, replace(draft, text=example.source))
+    after = query.get("after", "")
+    options = DeployFormOptions(after=(format_results_choice(identity, after),)) if after.isalnum() else None
     if query.get("start"):
-        return _render_form(request, replace(draft, text=""))
+        return _render_form(request, replace(draft, text=""), options)
     return (
         _handle_form_action(request, draft, TEXT)
         if query.get("mode") == TEXT
-        else _render_form(request, draft)
+        else _render_form(request, draft, options)
     )
 
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from typing import Final, cast
+from urllib.parse import urlsplit
 
 from django import forms
 from django.db.models import F, Q
 from django.http import HttpRequest
 
 from capabilities.caller import get_caller_identity
+from capabilities.rules.hosts import is_loopback_host
 from deployments.pages.form.array_fields import read_nonblank_lines
 from deployments.placement.consent.selectors import list_accepted_sites
 from deployments.storage.secret.selectors import load_usable_secrets
@@ -18,6 +20,18 @@ from deployments.storage.volume.selectors import list_mountable_volumes
 from node.models import Node, Volume
 
 LITERAL_INPUT: Final = {"autocomplete": "off", "autocapitalize": "off", "spellcheck": "false"}
+
+
+def _require_network_address(url: str) -> None:
+    try:
+        host = urlsplit(url).hostname
+    except ValueError:
+        raise forms.ValidationError("The host in this address is not valid.") from None
+    if host and is_loopback_host(host):
+        raise forms.ValidationError(
+            f"The download runs in a container, where {host} is that container. "
+            "Give the server's address in the network, or use Upload."
+        )
 
 
 class VolumeNameField(forms.RegexField):
@@ -38,7 +52,7 @@ class TargetVolumeForm(forms.Form):
     advanced_fields: tuple[str, ...] = ()
 
     name = VolumeNameField(
-        "Volume", help_text="One of yours, or a name for a new one.", datalist="own-volumes"
+        "Volume", help_text="A new name, such as my-data, or one of your volumes.", datalist="own-volumes"
     )
     machine = forms.ChoiceField(required=False, help_text="Work with this volume runs on its machine.")
 
@@ -122,9 +136,9 @@ class DownloadForm(TargetVolumeForm):
         label="Overwrite files that were edited or came from elsewhere", required=False
     )
     no_firewall = forms.BooleanField(
-        label="Let it reach what my other work reaches",
+        label="Allow servers in my own network",
         required=False,
-        help_text="Needed for a server in your own network, and on a machine without a working firewall.",
+        help_text="The download then reaches what your other work reaches. A machine without a firewall needs this.",
     )
 
     def __init__(self, request: HttpRequest) -> None:
@@ -140,6 +154,8 @@ class DownloadForm(TargetVolumeForm):
         source: str = self.cleaned_data["source"]
         if not source.lower().startswith(SOURCE_SCHEMES):
             raise forms.ValidationError("An address begins with https://, s3:// or hf://.")
+        if source.lower().startswith(WEB_SCHEMES):
+            _require_network_address(source)
         return source
 
     def clean_endpoint(self) -> str:
@@ -147,6 +163,7 @@ class DownloadForm(TargetVolumeForm):
         endpoint: str = self.cleaned_data["endpoint"]
         if endpoint and not endpoint.startswith(WEB_SCHEMES):
             raise forms.ValidationError("The server's address begins with https:// or http://.")
+        _require_network_address(endpoint)
         return endpoint
 
     def clean_folder(self) -> str:

@@ -35,6 +35,7 @@ from dmsweb.pages.admin.columns import (
 from dmsweb.pages.admin.filters import ChoiceFilter, RelatedFilter
 from dmsweb.pages.caps import GRANT, capabilities, capabilities_do
 from dmsweb.pages.templatetags.dms import badge, short_id, short_ids, time_ago
+from dmsweb.pages.templatetags.panel import NOTHING
 from node.actors.invocation import can_invoke
 from node.admin import invoke_and_report
 from node.pages.panel import render_in_admin
@@ -313,8 +314,8 @@ class TokenAdmin(DetailedAdmin[TokenDetails]):
 
     @admin.display(ordering="expires_at")
     def expiry(self, token: Token) -> str:
-        """When it expires."""
-        return time_ago(token.expires_at)
+        """When it expires, unless it is revoked."""
+        return NOTHING if token.revoked_at else time_ago(token.expires_at)
 
     @admin.display(description="delegation chain")
     def chain(self, token: Token) -> str:

@@ -96,6 +96,13 @@ def test_sidebar_and_search_offer_the_panel_only_to_administrators(people, clien
     assert len(read_rows(client, TOKENS, q="UCAN")) == Token.objects.count()
 
 
+def test_search_leads_administrators_to_a_port_and_to_the_tokens_of_a_key(people, client, web):
+    for path, query in ((PORTS, web.bindings[0].public), (TOKENS, people.identity("bob").did[-5:])):
+        assert f'href="{path}?q={query}"' in client.get("/search/", {"q": query}).text
+        assert not people.client("charlie").get("/search/", {"q": query}).context["found"]
+    assert not client.get("/search/", {"q": "9" * 40}).context["found"]
+
+
 def test_first_page_counts_the_rows_of_the_main_lists(client, web):
     text = extract_text(client.get("/admin/").text)
     tokens = len(read_rows(client, TOKENS))

@@ -90,6 +90,9 @@ def test_existing_name_is_refused_as_new_and_accepted_for_an_upload(people, bob)
     [
         ("name", "my scans"),
         ("source", "scans.zip"),
+        ("source", "http://127.0.0.1:8000/a"),
+        ("source", "http://[a"),
+        ("endpoint", "http://localhost:9000"),
         ("folder", "a/../.."),
         ("endpoint", "minio"),
         ("environment", "A"),
@@ -176,6 +179,14 @@ def test_after_offers_visible_jobs_and_arrays_and_mounts_their_results(people, b
     assert merge.waits.values_list("after", "path").get() == (Array.objects.get().pk, "/in")
     assert bob.get(f"{NEW}?again={merge.pk}").context["after_picker"].rows[0] == MountRow("sweep", "/in")
     assert "merge keeps no results" in bob.post(SUMMARY, fields() | after("merge")).text
+
+
+@pytest.mark.parametrize("grid", [{}, {"array-grid": "A=1,2"}])
+def test_work_with_results_leads_to_a_form_that_mounts_them(bob, grid):
+    form = fields(name="prepare", command="true", results="/out") | grid
+    assert "<dt>Results</dt><dd>/out" in bob.post(SUMMARY, form).text
+    link = re.search(r'href="([^"]+\?after=[^"]+)"', bob.post(NEW, form, follow=True).text)[1]
+    assert bob.get(link).context["after_picker"].rows[0] == MountRow("prepare", "/in")
 
 
 def test_unfinished_namesakes_are_offered_by_id(bob):

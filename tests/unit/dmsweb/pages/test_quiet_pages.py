@@ -82,3 +82,7 @@ def test_the_compose_help_has_real_keys_and_valid_snippets():
     assert {key.name for key in FILE_KEYS} - compose_fields.ROOT == {"x-dms"}
     assert {key.name for key in SERVICE_KEYS} - compose_fields.SERVICE == {"x-dms"}
     assert not translate_compose("\n".join(key.snippet for key in FILE_KEYS)).errors
+
+
+def test_the_back_button_cannot_show_a_live_fragment(people):
+    assert people.client("bob").get("/search/?q=a", headers={"X-Live": "1"})["Cache-Control"] == "no-store"
