@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.pages.wording.rules.inner_names import hide_inner_names
@@ -12,6 +13,27 @@ from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 if TYPE_CHECKING:
     from dmsweb.client.job import Job
     from dmsweb.client.job_array import JobArray
+
+
+class SiteRefusal(Refusal):
+    """A refusal that came from the site; `document` is the problem document that it sent."""
+
+    def __init__(self, document: Mapping[str, Any], status: int) -> None:
+        default_code = "timed_out" if status == HTTPStatus.REQUEST_TIMEOUT else "refused"
+        code = str(document.get("type", "")).rpartition(":")[2] or default_code
+        messages = (document.get(name) for name in ("detail", "title", "error"))
+        detail = str(next(filter(None, messages), f"the site answered {status}"))
+        super().__init__(code, detail, status=status, hint=str(document.get("hint", "")))
+        self.document = dict(document)
+
+    def rejects_unknown_field(self, name: str) -> bool:
+        """Return whether the site does not know this field of the request, as an earlier release may not."""
+        errors = self.document.get("errors", ())
+        return any(error.get("check") == "extra_forbidden" and error.get("path") == name for error in errors)
+
+    def to_problem(self) -> dict[str, Any]:
+        """Return the site's document, with the standard members that it lacks."""
+        return super().to_problem() | self.document
 
 
 class InvalidArgument(Refusal, ValueError):

@@ -12,7 +12,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import Frame
 from deployments.access.open.rules import WAKING
 from dmsweb.client import answers
-from dmsweb.client.transport import SiteRefusal
+from dmsweb.client.errors import SiteRefusal
 from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 if TYPE_CHECKING:

@@ -35,6 +35,7 @@ from dmsweb.client.connections import (
     locate_authorities,
     translate_http_error,
 )
+from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.retry import is_response_lost, repeat_keyed_request, retry_lost_response
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.home import Home
@@ -45,27 +46,6 @@ from node.actors.rules.impact import ASK, CONFIRM_HEADER
 CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 60.0
 TOKEN_HINT = f"{DMS} user token NAME creates one; run it on that site's machine"
-
-
-class SiteRefusal(Refusal):
-    """A refusal that came from the site; `document` is the problem document that it sent."""
-
-    def __init__(self, document: Mapping[str, Any], status: int) -> None:
-        default_code = "timed_out" if status == HTTPStatus.REQUEST_TIMEOUT else "refused"
-        code = str(document.get("type", "")).rpartition(":")[2] or default_code
-        messages = (document.get(name) for name in ("detail", "title", "error"))
-        detail = str(next(filter(None, messages), f"the site answered {status}"))
-        super().__init__(code, detail, status=status, hint=str(document.get("hint", "")))
-        self.document = dict(document)
-
-    def rejects_unknown_field(self, name: str) -> bool:
-        """Return whether the site does not know this field of the request, as an earlier release may not."""
-        errors = self.document.get("errors", ())
-        return any(error.get("check") == "extra_forbidden" and error.get("path") == name for error in errors)
-
-    def to_problem(self) -> dict[str, Any]:
-        """Return the site's document, with the standard members that it lacks."""
-        return super().to_problem() | self.document
 
 
 @dataclass(slots=True)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from capabilities.token.rules.tokens import TokenList
-from dmsweb.client.transport import SiteRefusal
+from dmsweb.client.errors import SiteRefusal
 from tests.support.envelopes import Signer, client_of, tampered
 from tests.support.require import ROOT
 from tests.support.site import Site

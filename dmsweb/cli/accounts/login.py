@@ -18,8 +18,9 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import can_prompt
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client.connections import CERTIFICATE_CHANGED, CERTIFICATE_UNTRUSTED, translate_certificate_error
+from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.saved_login import SavedLogin
-from dmsweb.client.transport import SiteRefusal, Transport
+from dmsweb.client.transport import Transport
 
 POLL_S = 1.0
 NO_TOKEN = "none"  # noqa: S105

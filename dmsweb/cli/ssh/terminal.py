@@ -15,8 +15,8 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC
 from dmsweb.cli.deployment.terminal import connect_site_websocket
+from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.sockets import FIRST_WINDOW_BYTES, build_websocket_refusal
-from dmsweb.client.transport import SiteRefusal
 
 # The site sends so much output beyond what is shown. The socket is always read, because it has to answer pings.
 OUTPUT_WINDOW_BYTES: Final = 4 << 20

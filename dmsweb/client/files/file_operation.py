@@ -14,9 +14,9 @@ from websockets.sync.client import connect
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.archives import open_chunk_stream
+from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.session import SiteSession
 from dmsweb.client.sockets import FIRST_WINDOW_BYTES, build_websocket_arguments, build_websocket_refusal
-from dmsweb.client.transport import SiteRefusal
 
 FACTS_MAX_BYTES = 1 << 20
 

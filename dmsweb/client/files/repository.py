@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.session import SiteSession
-from dmsweb.client.transport import SiteRefusal
 
 # The site fetches for at most some minutes.
 FETCH_S = 600.0

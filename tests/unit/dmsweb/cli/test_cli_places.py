@@ -19,7 +19,7 @@ from dmsweb.cli.common.signing import resolve_destination
 from dmsweb.cli.deployment.local_image import explain_local_image
 from dmsweb.cli.main import run
 from dmsweb.cli.run.start_progress import StartProgress
-from dmsweb.client.transport import SiteRefusal
+from dmsweb.client.errors import SiteRefusal
 from node.image.models import Image
 from node.models import Node
 from tests.unit.deployments import world

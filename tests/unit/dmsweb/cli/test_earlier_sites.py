@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from capabilities.rules.refusal import Refusal
+from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.files.file_operation import RemoteFileOperation
-from dmsweb.client.transport import SiteRefusal
 from node.actors.rules.message import Empty
 from node.actors.rules.parsing import parse_request
 

@@ -22,10 +22,11 @@ from deployments.access.logs.frames import TEXT, Frame
 from deployments.operations.array.rules.tasks import ArrayTaskSet
 from dmsweb.client import Client, Dependency, Job, JobArray, Refusal, RunOptions
 from dmsweb.client.arguments import format_grid, format_indices
+from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.files.results import ResultMapping
 from dmsweb.client.logs import LogLineReader
 from dmsweb.client.saved_login import SavedLogin
-from dmsweb.client.transport import SiteRefusal, Transport
+from dmsweb.client.transport import Transport
 from dmsweb.home import Home
 from node.capability.rules.money import ABOVE_LIMIT
 from tests.support.require import ROOT
