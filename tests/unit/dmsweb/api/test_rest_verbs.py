@@ -90,7 +90,10 @@ def test_a_body_cannot_name_another_row_than_the_address(people: People) -> None
     one, other = people.deploy(), people.deploy()
     answer = Api(people.bob)("post", f"deployments/{one.pk}/start/", id=other.pk)
     (error,) = answer.json()["errors"]
-    assert (error["path"], error["hint"]) == ("id", "known members: agreed, allocation_names, deadline_s")
+    assert (error["path"], error["hint"]) == (
+        "id",
+        "known members: agreed, allocation_names, deadline_s, queue",
+    )
     assert last_entry()[:2] == ("/dms/node/deployment/start", "refused")
 
 
