@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from django.conf import settings
-from django.test import Client
+from django.test import Client, override_settings
 from django.utils import timezone
 
 from capabilities.audit import recorder
@@ -108,6 +108,8 @@ def people(db: None) -> People:
     return made
 
 
+# Later tests get a copy of these rows, so they must not depend on the hasher of the test that comes first.
+@override_settings(PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"])
 def _people(key: PrivateKey) -> People:
     node = make_node(key)
     node.hardware = HardwareFacts(
