@@ -7,6 +7,7 @@ from typing import Any
 
 from django.contrib import admin
 from django.db.models import Case, CharField, Exists, OuterRef, Q, QuerySet, Value, When
+from django.db.models.lookups import In
 from django.http import HttpRequest
 from django.urls import reverse
 from django.utils.text import Truncator
@@ -79,7 +80,7 @@ class AllocationStateFilter(ChoiceFilter):
     def filter_rows(self, rows: QuerySet[Any], value: str) -> QuerySet[Any]:
         """Return the allocations with the word."""
         states = [state for state in DISPLAY_STATES if get_state_label(state).lower() == value]
-        return rows.alias(display_state=DISPLAY_STATE).filter(display_state__in=states)
+        return rows.filter(In(DISPLAY_STATE, states))
 
 
 class ResourcesFilter(ChoiceFilter):
