@@ -229,6 +229,7 @@ V: volumes/backups/ volumes/<int:pk>/backups/ POST:volumes/<int:pk>/backups/ask/
 D: volumes/backups/<int:number>/
 V: POST:volumes/backups/<int:number>/restore/
 D: volumes/<int:pk>/files/ POST:volumes/<int:pk>/files/
+D: volumes/new/ POST:volumes/new/ volumes/upload/ POST:volumes/upload/ volumes/download/ POST:volumes/download/
 D: api/v1/volumes/(?P<pk>[/.]+)/files/ api/v1/volumes/(?P<pk>[/.]+)/files/content/
 D: PUT:api/v1/volumes/(?P<pk>[/.]+)/files/ POST:api/v1/volumes/(?P<pk>[/.]+)/files/
 D: DELETE:api/v1/volumes/(?P<pk>[/.]+)/files/
