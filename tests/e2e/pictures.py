@@ -1,6 +1,8 @@
 """Makes the pictures of the README and the tours, from real sites on this machine.
 
 .venv/bin/python -m tests.e2e.pictures [FOLDER]
+
+The wheel contains them, so reduce new ones to 256 colours, for example with pngquant.
 """
 
 from __future__ import annotations
