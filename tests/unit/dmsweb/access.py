@@ -399,6 +399,7 @@ MANAGE: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node
 OWNER: /dms/node/deployment/run
 OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/reservations/ api/v1/secrets/
 OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/ deployments/new/
+OWNER: volumes/new/ volumes/upload/ volumes/download/
 ACTED: api/v1/audit/ audit/
 RECIPIENT: /dms/node/deployment/share/leave POST:deployments/<str:pk>/leave/
 SEE: /dms/node/deployment/info/schedule /dms/node/deployment/list/schedules schedules/ schedules/<str:pk>/

@@ -242,7 +242,10 @@ def test_a_volume_on_another_site_has_the_same_lines(things: Things, unnamed: bo
         Volume.objects.update(deployment_name=NAME, allocation_name="hello", destination="/data")
         Allocation.objects.update(spec=things.allocation.spec | {"volume": []})
     every = behavior_probes(things) | route_probes(things)
-    assert against_the_lines(things, {key: one for key, one in every.items() if "volume" in key}) == {}
+    probes = {key: probe for key, probe in every.items() if "volume" in key}
+    # These forms suggest only named volumes, so they show an unnamed one to nobody.
+    hidden = {f"volumes/{form}/": set() for form in ("new", "upload", "download")} if unnamed else {}
+    assert against_the_lines(things, probes) == hidden
 
 
 def test_a_team_learns_nothing_of_the_other_users_of_a_volume_or_an_image(things: Things) -> None:
