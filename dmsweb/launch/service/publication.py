@@ -31,6 +31,8 @@ from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import places, release
 
 PART_BYTES = 4 << 20
+# The site gives each server only seconds, and tries again. An installation tries once, while the site is starting.
+CONNECT_TIMEOUT_S = 15
 CREATE_TABLE = (
     "CREATE TABLE IF NOT EXISTS dms_release"
     " (name text, platform text, part integer, data bytea, signer text, signature bytea, PRIMARY KEY (name, part))"
@@ -113,8 +115,11 @@ def install_site_release(url: str, report: Callable[[str], object]) -> bool:
 
 
 def _connect(url: str) -> psycopg.Connection:
+    parameters = DatabaseAddress.parse(url).build_libpq_parameters() | {
+        "connect_timeout": str(CONNECT_TIMEOUT_S)
+    }
     try:
-        return psycopg.connect(make_conninfo(**DatabaseAddress.parse(url).build_libpq_parameters()))
+        return psycopg.connect(make_conninfo(**parameters))
     except psycopg.OperationalError as error:
         detail = f"the site's database, which holds its release, does not answer: {error}"
         raise Refusal("cannot_install", detail, status=503, hint="repeat the command when it does") from None
