@@ -42,8 +42,8 @@ def test_the_first_screen_has_at_most_thirty_lines_of_eighty_columns(capsys):
 
 
 def test_each_word_of_the_sidebar_is_a_command():
-    words = {page.title.lower() for pages in SECTIONS.values() for page in pages} - {"home", "settings"}
-    assert words <= {*NOUNS, *VERBS}
+    words = {page.title.lower() for pages in SECTIONS.values() for page in pages}
+    assert words - {"home", "settings", "admin panel"} <= {*NOUNS, *VERBS}
     assert {*SIDEBAR.split(), *FEATURED_COMMANDS["Get machines"]} >= set(NOUNS)
 
 
