@@ -49,7 +49,7 @@ def require_final_allocation(deployment: Deployment, name: str) -> Allocation:
         "results_awaited",
         f"{deployment.name} has not ended yet",
         status=503,
-        hint="ask again, as `curl --retry` does",
+        hint="ask again after the seconds in Retry-After",
         retry_after_s=RUNNING_RETRY_S,
     )
 
