@@ -6,11 +6,10 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 import tempfile
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -20,31 +19,33 @@ from bench import deploy_50, deploy_one, idle, nomad
 from bench.result import Result
 from bench.site import BenchSite
 from bench.turns import in_turns
-from capabilities.rules.version import is_version_at_least
 from dmsweb.launch.assets import update_static_assets
 from dmsweb.testbed.release import unpack
 
 LAST_RELEASE = "037e08d"
 TIME_BAR, MEMORY_BAR = 1.15, 1.5
-# The goal for the processor time of a task refers to releases before 0.4.
-TASK_BAR = 0.4
 TASKS = next(work for work in nomad.WORKS if work.short)
 
 
-def run() -> list[Result]:
-    """Measure both in turns; the floor is the release."""
+@contextmanager
+def prepare_sites() -> Iterator[tuple[BenchSite, BenchSite]]:
+    """Provide a site of this checkout and one of the release. Neither is started."""
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as name:
         folder = Path(name)
         update_static_assets(lambda text: print(text, file=sys.stderr))
         unpack(os.environ.get("DMS_BENCH_RELEASE", LAST_RELEASE), folder / "code")
         # Its `up` installs its own browser libraries, and would write them through this link into ours.
         (folder / "code" / "static" / "vendor").unlink()
-        sites = BenchSite(folder / "ours"), BenchSite(folder / "theirs", folder / "code")
+        yield BenchSite(folder / "ours"), BenchSite(folder / "theirs", folder / "code")
+
+
+def run() -> list[Result]:
+    """Measure both in turns; the floor is the release."""
+    with prepare_sites() as sites:
         with sites[0], sites[1]:
             for site in sites:
                 site.onboard()
                 deploy_one.until_running(site)  # builds the image
-            task_bar = TIME_BAR if is_version_at_least(_read_version(folder / "code"), "0.4.0") else TASK_BAR
             single_deployment = _in_turns(sites, deploy_one.ROUNDS, deploy_one.until_running)
             fifty = _in_turns(sites, deploy_50.ROUNDS, _fifty)
             task = _in_turns(sites, TASKS.rounds, _processor_ms)
@@ -52,16 +53,9 @@ def run() -> list[Result]:
     return [
         Result.at_most(TIME_BAR, "release-one", *single_deployment, "s"),
         Result.at_most(TIME_BAR, "release-fifty", *fifty, "s"),
-        Result.at_most(task_bar, "release-task", *task, "ms"),
+        Result.at_most(TIME_BAR, "release-task", *task, "ms"),
         Result.at_most(MEMORY_BAR, "release-memory", *memory, "MB"),
     ]
-
-
-def _read_version(code: Path) -> str:
-    """Return the version of an unpacked release, or "" if it is too old to have it in today's place."""
-    file = code / "capabilities" / "rules" / "version.py"
-    match = re.search(r'^RELEASE\b.*"(.+)"', file.read_text(), re.MULTILINE) if file.exists() else None
-    return match[1] if match else ""
 
 
 def _fifty(site: BenchSite) -> float:
