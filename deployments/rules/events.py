@@ -1,4 +1,4 @@
-"""The kinds of lines on a deployment's timeline."""
+"""The kinds of lines on a deployment's timeline, and limits on how changes are reported."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ from enum import StrEnum
 
 # The longest text that a report of another site may have.
 TEXT_MAX = 4_000
+# A client that waits for live updates reads again after so long without one: it may be lost. The site takes these
+# reads as the sign that somebody still watches.
+RECHECK_S = 10.0
 
 
 class EventKind(StrEnum):

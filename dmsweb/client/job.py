@@ -166,7 +166,7 @@ class Job:
         else:
             for machine in response.get("Offline") or ():
                 self._session.output.log(f"warning: {machine} is offline; the work may still run there")
-        for _ in watch_site(self._session, self.refresh, timeout):
+        for _ in watch_site(self._session, f"deployment.{self.id}", self.refresh, timeout):
             if self.ended or not wait:
                 return self
         raise WaitTimeout(self)

@@ -88,7 +88,7 @@ class JobArray:
 
     def wait(self, timeout: float | None = None, *, check: bool = True) -> Self:
         """Wait until all tasks have ended, and return the array. It raises as `Job.wait` does."""
-        for _ in watch_site(self._session, self.refresh, timeout):
+        for _ in watch_site(self._session, f"array.{self.id}", self.refresh, timeout):
             if self.ended:
                 break
         else:

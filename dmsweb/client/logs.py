@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from http import HTTPStatus
 
@@ -16,8 +17,10 @@ from dmsweb.client.instances import (
     choose_instance,
     fetch_instances,
 )
+from dmsweb.client.retry import is_transient
 from dmsweb.client.session import SiteSession
-from dmsweb.client.waiting import is_outage, watch_site
+from dmsweb.client.transport import Transport
+from dmsweb.client.waiting import sleep_before_next_poll, watch_site
 
 STAMP = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z) ")
 LINE_MAX_BYTES = 1 << 20
@@ -28,6 +31,11 @@ FINAL_READ_TRIES = 3
 def build_log_path(row: answers.Allocation) -> str:
     """Return the address of an instance's log. Earlier releases have no instances."""
     return f"/allocations/{row.get('instance') or row['id']}/logs/"
+
+
+def strip_timestamp(line: bytes) -> bytes:
+    """Return a line without the time before it."""
+    return line[match.end() :] if (match := STAMP.match(line)) else line
 
 
 def iter_whole_lines(frames: Iterable[Frame]) -> Iterator[Frame]:
@@ -72,13 +80,20 @@ def follow_log_lines(
             return row, row["status"] not in UNENDED and not row.get("restart_why")
         return row, status in TERMINAL
 
-    reader: LogLineReader | None = None
-    tries_left = FINAL_READ_TRIES
-    for instance, has_ended in watch_site(session, fetch):
-        if instance is None or (instance["status"] == "pending" and not instance["started_at"]):
+    def wait_for_log() -> tuple[answers.Allocation | None, bool]:
+        for row, has_ended in watch_site(session, f"deployment.{deployment_id}", fetch):
+            if row is not None and (row["status"] != "pending" or row["started_at"]):
+                return row, has_ended
             if has_ended:
-                return
-            continue
+                break
+        return None, True
+
+    reader: LogLineReader | None = None
+    tries_left, started_at = FINAL_READ_TRIES, time.monotonic()
+    while True:
+        instance, has_ended = wait_for_log()
+        if instance is None:
+            return
         path = build_log_path(instance)
         if reader is None:
             reader = LogLineReader(session, path, query)
@@ -89,16 +104,60 @@ def follow_log_lines(
             yield from reader.read_new_lines(follow=not has_ended, attempt=instance["attempt"])
         except Refusal as refusal:
             tries_left -= has_ended
-            if not tries_left or not (is_outage(refusal) or refusal.status == HTTPStatus.TOO_MANY_REQUESTS):
+            is_busy = refusal.status == HTTPStatus.TOO_MANY_REQUESTS
+            if not tries_left or not (is_busy or is_transient(refusal, while_waiting=True)):
                 raise
         else:
             # A stream also ends when the site stops, so only a reading that began after the end is complete.
             if has_ended:
                 return
+        sleep_before_next_poll(started_at)
+
+
+class LogPosition:
+    """How far a log has been read. It uses the times of the lines, so that repeated readings yield each only once."""
+
+    def __init__(self) -> None:
+        self._last_time = b""
+        # Lines that were written together share a time, and a connection may break between them.
+        self._lines_at_last_time: float = 0
+
+    def read_new_frames(
+        self, site: SiteSession | Transport, path: str, query: Mapping[str, object]
+    ) -> Iterator[Frame]:
+        """Yield the notices, and the new lines whole and with their times. Raises Refusal if the log breaks off."""
+        params = {**query, "timestamps": True}
+        resume_time, lines_to_skip = self._last_time, self._lines_at_last_time
+        if resume_time:
+            params.pop("tail", None)
+            params["since"] = resume_time.decode()
+        written_at = b""
+        for kind, text in iter_whole_lines(site.log(path, **params)):
+            if kind == NOTICE:
+                yield kind, text
+                continue
+            new_lines = []
+            for line in text.removesuffix(b"\n").split(b"\n"):
+                if match := STAMP.match(line):
+                    written_at = match[1]
+                if written_at == resume_time and lines_to_skip:
+                    lines_to_skip -= 1
+                elif written_at >= resume_time:
+                    self._count_line(written_at)
+                    new_lines.append(line + b"\n")
+            if new_lines:
+                yield kind, b"".join(new_lines)
+        if "tail" in params and self._last_time:
+            self._lines_at_last_time = math.inf  # also those that `tail` has left out
+
+    def _count_line(self, written_at: bytes) -> None:
+        if written_at > self._last_time:
+            self._last_time, self._lines_at_last_time = written_at, 0
+        self._lines_at_last_time += written_at == self._last_time
 
 
 class LogLineReader:
-    """Reads one log repeatedly, and uses the times of the lines to yield each only once."""
+    """Reads one log repeatedly as plain lines. Each notice goes to the session's output once."""
 
     def __init__(
         self, session: SiteSession, path: str, query: Mapping[str, object], *, pins_attempt: bool = False
@@ -108,41 +167,17 @@ class LogLineReader:
         self._query = query
         self._pins_attempt = pins_attempt
         self._notices: set[bytes] = set()
-        self._last_time = b""
-        # Lines that were written together share a time, and a connection may break between them.
-        self._lines_at_last_time: float = 0
+        self._position = LogPosition()
 
     def read_new_lines(self, *, follow: bool = False, attempt: int = 0) -> Iterator[str]:
         """Yield the lines that earlier readings have not brought. Raises Refusal if this one breaks off."""
-        params = {**self._query, "timestamps": True, "follow": follow}
+        params = {**self._query, "follow": follow}
         if self._pins_attempt:
             params["attempt"] = attempt
-        resume_time, lines_to_skip = self._last_time, self._lines_at_last_time
-        if resume_time:
-            params.pop("tail", None)
-            params["since"] = resume_time.decode()
-        for written_at, line in self._read_timed_lines(params):
-            if written_at < resume_time:
-                continue
-            if written_at == resume_time and lines_to_skip:
-                lines_to_skip -= 1
-                continue
-            if written_at > self._last_time:
-                self._last_time, self._lines_at_last_time = written_at, 0
-            self._lines_at_last_time += written_at == self._last_time
-            yield line.removesuffix(b"\r").decode(errors="replace")
-        if "tail" in params and self._last_time:
-            self._lines_at_last_time = math.inf  # also those that `tail` has left out
-
-    def _read_timed_lines(self, params: Mapping[str, object]) -> Iterator[tuple[bytes, bytes]]:
-        written_at = b""
-        for kind, text in iter_whole_lines(self._session.log(self.path, **params)):
-            if kind == NOTICE:
-                if text not in self._notices:
-                    self._notices.add(text)
-                    self._session.output.log(text.decode(errors="replace").strip(". \n"))
-                continue
-            for line in text.removesuffix(b"\n").split(b"\n"):
-                if match := STAMP.match(line):
-                    written_at = match[1]
-                yield written_at, line[match.end() :] if match else line
+        for kind, text in self._position.read_new_frames(self._session, self.path, params):
+            if kind != NOTICE:
+                for line in text.removesuffix(b"\n").split(b"\n"):
+                    yield strip_timestamp(line).removesuffix(b"\r").decode(errors="replace")
+            elif text not in self._notices:
+                self._notices.add(text)
+                self._session.output.log(text.decode(errors="replace").strip(". \n"))

@@ -28,8 +28,13 @@ def is_response_lost(refusal: Refusal) -> bool:
     )
 
 
-def is_transient(refusal: Refusal) -> bool:
-    """Return whether the same request may succeed later."""
+def is_transient(refusal: Refusal, *, while_waiting: bool = False) -> bool:
+    """Return whether the same request may succeed later.
+
+    A single request fails at once if the site is down, or says that a machine is. A wait also outlasts that.
+    """
+    if while_waiting and refusal.status in GATEWAY_STATUSES:
+        return True
     return refusal.code in TRANSIENT_CODES or is_response_lost(refusal)
 
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
 from dmsweb.client import answers
-from dmsweb.client.retry import GATEWAY_STATUSES, TRANSIENT_CODES
+from dmsweb.client.live_updates import LiveSubscription
+from dmsweb.client.retry import is_transient
 from dmsweb.client.session import SiteSession
 
 if TYPE_CHECKING:
@@ -29,34 +31,52 @@ EARLY_ENDS_MAX = 4
 
 
 def watch_site(
-    session: SiteSession, fetch: Callable[[], State], timeout_s: float | None = None
+    session: SiteSession,
+    group: str,
+    fetch: Callable[[], State],
+    timeout_s: float | None = None,
+    *,
+    wake_if: Callable[[], bool] = lambda: False,
 ) -> Iterator[State]:
-    """Yield what `fetch` reads: at once, and again whenever it may have changed, until the time is over.
+    """Yield what `fetch` reads: at once, whenever it may have changed, and a last time when the time is over.
 
+    `group` is `deployment.<id>` or `array.<id>`, with the whole id. `wake_if` tells of the caller's own reasons to go
+    on, such as a signal. It is called often, and must not ask the site.
     The session decides for how long the site may be away. If it is away when the time is over, that error is raised.
     """
     started_at = time.monotonic()
     deadline = math.inf if timeout_s is None else started_at + timeout_s
     away_since = math.inf
-    while True:
-        try:
-            state = fetch()
-        except Refusal as refusal:
-            now = time.monotonic()
-            away_since = min(away_since, now)
-            if not (is_outage(refusal) and now < deadline and session.prepare_retry(now - away_since)):
-                raise
-        else:
+    with closing(LiveSubscription(session, group)) as subscription:
+        while True:
+            try:
+                state = fetch()
+            except Refusal as refusal:
+                now = time.monotonic()
+                away_since = min(away_since, now)
+                may_retry = is_transient(refusal, while_waiting=True) and now < deadline
+                if not (may_retry and session.prepare_retry(now - away_since)):
+                    raise
+                sleep_before_next_poll(started_at)
+                continue
             away_since = math.inf
             yield state
             if time.monotonic() > deadline:
                 return
-        sleep_before_next_poll(started_at)
+            # Also with live updates: one read then covers a burst of them.
+            sleep_before_next_poll(started_at)
+            while not (wake_if() or time.monotonic() > deadline):
+                if subscription.wait_for_change(POLL_S):
+                    break
 
 
-def is_outage(refusal: Refusal) -> bool:
-    """Return whether the site is away, as during a restart. A proxy then answers in its place."""
-    return refusal.code in TRANSIENT_CODES or refusal.status in GATEWAY_STATUSES
+def watch_deployment(
+    session: SiteSession, deployment_id: str, timeout_s: float | None = None
+) -> Iterator[answers.DeploymentDetail]:
+    """Yield a deployment whenever it may have changed, as `watch_site` does."""
+    return watch_site(
+        session, f"deployment.{deployment_id}", lambda: session.deployment(deployment_id), timeout_s
+    )
 
 
 def wait_until_settled(
@@ -64,6 +84,7 @@ def wait_until_settled(
     deployment_id: str,
     timeout_s: float | None,
     on_poll: Callable[[], None] = lambda: None,
+    wake_if: Callable[[], bool] = lambda: False,
 ) -> AwaitedDeployment:
     """Wait until all services of the deployment are up, one has failed too often, or the deployment has ended.
 
@@ -83,7 +104,9 @@ def wait_until_settled(
             return document | {"unwell": failing}, True
         return document, document["status"] == "Running" and all(map(is_instance_up, rows))
 
-    for document, is_settled in watch_site(session, fetch, timeout_s):
+    for document, is_settled in watch_site(
+        session, f"deployment.{deployment_id}", fetch, timeout_s, wake_if=wake_if
+    ):
         if is_settled:
             return document
     return document | {"timed_out": True}

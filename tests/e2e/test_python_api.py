@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import os
 import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import patch
 from urllib.parse import urlsplit
 
 import pytest
@@ -24,6 +26,7 @@ from dmsweb.client import (
     RunOptions,
     WaitTimeout,
 )
+from dmsweb.client.transport import Transport
 from dmsweb.testbed import release
 from tests.integration.test_containers_upgraded import run_release
 from tests.support.releases import V0_4, source_of
@@ -199,6 +202,29 @@ def test_compose_project_is_deployed_with_its_files(client: Client) -> None:
         list(job.logs())
     job.delete(stop=True)
     assert job not in client.list(include_ended=True)
+
+
+@pytest.mark.ci
+def test_quiet_job_is_not_polled_and_its_end_is_announced(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dmsweb.client.live_updates.RECHECK_S", math.inf)
+    monkeypatch.setattr("dmsweb.client.live_updates.HANDSHAKE_TIMEOUT_S", TIMEOUT_S)
+    job = client.run(IMAGE, ["sh", "-c", "echo started; sleep 600"], **SMALL)
+    assert next(job.logs(follow=True)) == "started"
+    with (
+        patch.object(Transport, "get", autospec=True, side_effect=Transport.get) as get,
+        pytest.raises(WaitTimeout),
+    ):
+        job.wait(3)
+    # At first, after subscribing, and at the timeout. The two last steps of the start may come late.
+    assert get.call_count <= 5
+    assert job.stop().ended
+
+
+def test_end_of_an_array_is_announced(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dmsweb.client.live_updates.RECHECK_S", math.inf)
+    assert client.run(IMAGE, "true", array=range(2), **SMALL).wait().ended
 
 
 def test_wait_and_logs_outlast_a_restart_of_the_site(client: Client, site: Site) -> None:

@@ -17,6 +17,7 @@ from deployments.models import STOPPING, Allocation, Array, Deployment, Quota
 from deployments.placement.quota.rules import AccountLimits
 from deployments.placement.quota.services import read_quota_limits, sum_quota_usage
 from deployments.rules import states
+from deployments.rules.events import RECHECK_S
 from deployments.selectors import build_launched_filter
 from deployments.services.timeline import build_deployment_path
 from node.notice.models import Notice
@@ -115,4 +116,4 @@ def _is_watching_work(person: Identity, now: datetime) -> bool:
 
 
 def _is_watched(deployment_ids: Iterable[str], now: datetime) -> bool:
-    return was_viewed_since(now - timedelta(seconds=NUMBERS.notice_unseen_s), deployment_ids)
+    return was_viewed_since(now - timedelta(seconds=RECHECK_S + NUMBERS.notice_unseen_s), deployment_ids)

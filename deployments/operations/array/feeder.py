@@ -34,6 +34,7 @@ from deployments.operations.array.task_states import PendingOutputCheck, sync_ta
 from deployments.placement.consent.rules import Machines
 from deployments.placement.price.services import find_price_limit
 from deployments.rules import states
+from deployments.rules.events import RECHECK_S
 from deployments.rules.references import NameOwners
 from deployments.rules.states import ArrayState, TaskState
 from deployments.spec.ensemble.document import serialize_ensemble
@@ -143,7 +144,8 @@ def _finish_array(array: Array, now: datetime) -> None:
         array.state = ArrayState.CANCELLED
     else:
         array.state = ArrayState.FAILED
-    watched = array.watched_at is not None and now < array.watched_at + 3 * WATCH_STEP
+    silence_max = timedelta(seconds=RECHECK_S) + 2 * WATCH_STEP
+    watched = array.watched_at is not None and now < array.watched_at + silence_max
     if not (array.stopping or watched):
         # The reason stays on the site: it may quote an ensemble.
         notify_person(

@@ -88,7 +88,7 @@ def follow_new_array(
 
 @dataclass(slots=True)
 class ArrayFollower:
-    """Follows one array. With a folder `into`, it brings each task there as soon as that has ended."""
+    """Follows the array with the id `key`. With a folder `into`, it brings each task there when that has ended."""
 
     session: Session
     key: str
@@ -104,7 +104,13 @@ class ArrayFollower:
     def wait_until_finished(self, timeout_s: float | None, *, report_on_timeout: bool = True) -> int:
         """Wait for the end or the timeout, print the outcome, and return the exit code."""
         try:
-            for array in watch_site(self.session, lambda: self.poll(watching=True), timeout_s):
+            for array in watch_site(
+                self.session,
+                f"array.{self.key}",
+                lambda: self.poll(watching=True),
+                timeout_s,
+                wake_if=lambda: self.session.interrupted,
+            ):
                 if array["State"] != "running":
                     break
                 if self.session.interrupted:
@@ -124,7 +130,6 @@ class ArrayFollower:
         """Return the array as it is now, and bring the tasks that have ended since the last look."""
         response = fetch_array_info(self.session, self.key, States=UNENDED, Limit=1, Watching=watching)
         array = response["Array"]
-        self.key = array["ID"]  # a name may mean a newer array later
         ended = array["Done"] + array["Failed"] + array["Cancelled"]
         if self.into is None or (ended == self._ended and array["State"] == "running"):
             return array

@@ -94,7 +94,8 @@ def logs(session: Session, name: str, index: int, follow: bool) -> None:
 @click.option("--timeout", type=Seconds(0), default=None, help="Seconds to wait; then exit code 3.")
 def wait(session: Session, name: str, into: Path | None, timeout: float | None) -> None:
     """Follow the array. Ctrl-C leaves it running."""
-    session.exit(ArrayFollower(session, name, into).wait_until_finished(timeout))
+    array_id = fetch_array_info(session, name, Limit=0)["Array"]["ID"]
+    session.exit(ArrayFollower(session, array_id, into).wait_until_finished(timeout))
 
 
 @cli_command(

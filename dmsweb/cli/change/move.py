@@ -18,7 +18,7 @@ from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
 from dmsweb.cli.deployment.waiting import EventPrinter, fetch_event_count
 from dmsweb.client import answers
-from dmsweb.client.waiting import sleep_before_next_poll
+from dmsweb.client.waiting import watch_site
 from dmsweb.pages.wording.rules.inner_names import format_subject, hide_inner_names
 from node.machine.rules.quantities import format_byte_size
 
@@ -100,18 +100,25 @@ def _describe_move(route: answers.MoveResponse) -> Iterator[str]:
 
 def _wait_for_move(session: Session, key: str, timeout: float, event_offset: int) -> answers.MoveState:
     """Show the steps of a move until it has ended or the time is over; return it as last seen."""
-    steps, started_at = EventPrinter(session, key, event_offset), time.monotonic()
-    reported_at, reported_bytes = started_at, 0
-    while True:
-        state = session.call(STATE, {"ID": key})
-        now = time.monotonic()
-        finished = state["State"] in UPDATE_ENDED or now > started_at + timeout
-        steps.print_new_events(last=finished)
-        if finished:
-            return state
-        if state["SentBytes"] != reported_bytes and now > reported_at + PROGRESS_S:
-            reported_at, reported_bytes = now, state["SentBytes"]
+    steps = EventPrinter(session, key, event_offset)
+    reported_at = read_at = time.monotonic()
+    reported_bytes = 0
+
+    def is_due() -> bool:
+        # The bytes of a copy grow without a change of the deployment.
+        return steps.is_due() or time.monotonic() > read_at + PROGRESS_S
+
+    for state in watch_site(
+        session, f"deployment.{key}", lambda: session.call(STATE, {"ID": key}), timeout, wake_if=is_due
+    ):
+        read_at = time.monotonic()
+        if state["State"] in UPDATE_ENDED:
+            break
+        steps.print_new_events()
+        if state["SentBytes"] != reported_bytes and read_at > reported_at + PROGRESS_S:
+            reported_at, reported_bytes = read_at, state["SentBytes"]
             session.output.log(
                 f"copied {format_byte_size(reported_bytes)} of {format_byte_size(state['TotalBytes'])}"
             )
-        sleep_before_next_poll(started_at)
+    steps.print_new_events(last=True)
+    return state

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import wraps
@@ -26,7 +25,7 @@ from dmsweb.cli.deployment.waiting import (
     wait_and_report_outcome,
 )
 from dmsweb.client import answers
-from dmsweb.client.waiting import sleep_before_next_poll
+from dmsweb.client.waiting import watch_deployment, watch_site
 from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 UPDATE: Final = "/dms/node/deployment/update"
@@ -180,27 +179,28 @@ def _wait_for_update(
     session: Session, key: str, update: answers.Update, timeout: float, event_offset: int
 ) -> answers.Update:
     """Show the steps of an update until it has ended or paused, or the time is over; return it as last seen."""
-    steps, started_at = EventPrinter(session, key, event_offset), time.monotonic()
-    while update["state"] not in AT_REST and time.monotonic() < started_at + timeout:
+    steps, version = EventPrinter(session, key, event_offset), update["version"]
+    for latest in watch_site(
+        session,
+        f"deployment.{key}",
+        lambda: _find_update(session, key, version),
+        timeout,
+        wake_if=steps.is_due,
+    ):
+        update = latest or update
+        if update["state"] in AT_REST:
+            break
         steps.print_new_events()
-        sleep_before_next_poll(started_at)
-        update = _find_update(session, key, update["version"]) or update
     steps.print_new_events(last=True)
     return update
 
 
 def _wait_for_retired_instances(session: Session, key: str, timeout_s: float) -> answers.DeploymentDetail:
     """Return a deployment once its retired instances have ended. Their logs are complete only then."""
-    started_at = time.monotonic()
-    while True:
-        document = session.deployment(key)
-        if (
-            document["status"] != Status.UPDATING
-            or document["update"]
-            or time.monotonic() >= started_at + timeout_s
-        ):
-            return document
-        sleep_before_next_poll(started_at)
+    for document in watch_deployment(session, key, timeout_s):
+        if document["status"] != Status.UPDATING or document["update"]:
+            break
+    return document
 
 
 def _find_update(session: Session, key: str, number: int) -> answers.Update | None:

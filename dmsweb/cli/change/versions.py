@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import click
 
 from capabilities.rules.product import DMS
@@ -23,7 +21,7 @@ from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import deployment_argument, fetch_display_name, resolve_deployment_name
 from dmsweb.cli.deployment.waiting import fetch_event_count
 from dmsweb.client import answers
-from dmsweb.client.waiting import sleep_before_next_poll
+from dmsweb.client.waiting import watch_deployment
 from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from node.pages.rules.states import get_state_label
 
@@ -129,11 +127,12 @@ def cancel_update_if_active(session: Session, deployment: str, wait: bool, timeo
     # Releases before 0.3 have no updates.
     if not document.get("update"):
         return False
-    key, started_at = document["id"], time.monotonic()
+    key = document["id"]
     response = session.call("/dms/node/deployment/update/cancel", {"ID": key})
-    while wait and document["update"] and time.monotonic() < started_at + timeout:
-        sleep_before_next_poll(started_at)
-        document = session.deployment(key)
+    if wait:
+        for document in watch_deployment(session, key, timeout):
+            if not document["update"]:
+                break
     message = f"{'going back to' if document['update'] else 'back at'} version {response['Version']}"
     session.show(response, f"{message}; {document['name']} keeps running until {DMS} stop {key[:8]}")
     if wait and document["update"]:

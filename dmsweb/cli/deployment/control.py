@@ -30,7 +30,7 @@ from dmsweb.cli.deployment.waiting import fetch_event_count, wait_and_report_out
 from dmsweb.client import answers
 from dmsweb.client.instances import UNENDED, fetch_instances
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
-from dmsweb.client.waiting import sleep_before_next_poll
+from dmsweb.client.waiting import watch_site
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import ACTIONS, get_state_label
 
@@ -99,18 +99,32 @@ def _wait_until_ended(
     session: Session, deployment: str, timeout: float, response: object
 ) -> answers.DeploymentStatusResponse:
     """Wait until a deployment has ended, and return its status. If the time is over, show `response` and exit."""
-    started_at = time.monotonic()
-    while (status := session.call(STATUS, {"ID": deployment}))["Status"] not in TERMINAL:
-        if time.monotonic() > started_at + timeout:
-            session.show(response, lambda out: None)
-            session.output.log(
-                f"{fetch_display_name(session, deployment)} is still "
-                f"{get_state_label(status['Status']).lower()} after {timeout:g} s; "
-                f"the stop continues: {DMS} show {deployment}"
-            )
-            session.exit(EXIT_TIMED_OUT)
-        sleep_before_next_poll(started_at)
+    key = deployment
+    with suppress_missing_or_forbidden():  # a token that may only read the status polls by the name
+        key = session.deployment(deployment)["id"]
+    for status in watch_site(
+        session, f"deployment.{key}", lambda: session.call(STATUS, {"ID": deployment}), timeout
+    ):
+        if status["Status"] in TERMINAL:
+            break
+    else:
+        session.show(response, lambda out: None)
+        session.output.log(
+            f"{fetch_display_name(session, deployment)} is still "
+            f"{get_state_label(status['Status']).lower()} after {timeout:g} s; "
+            f"the stop continues: {DMS} show {deployment}"
+        )
+        session.exit(EXIT_TIMED_OUT)
     return status
+
+
+def _wait_for_allocation_end(session: Session, allocation_id: str, timeout_s: float) -> str:
+    """Wait until an allocation has ended or the time is over, and return its status."""
+    group = f"deployment.{allocation_id.partition('_')[0]}"
+    for row in watch_site(session, group, lambda: session.get(f"/allocations/{allocation_id}/"), timeout_s):
+        if row["status"] not in UNENDED:
+            break
+    return str(row["status"])
 
 
 def _wait_for_pending_stop(session: Session, deployment: str, timeout: float) -> None:
@@ -363,15 +377,14 @@ def stop(session: Session, words: tuple[str, ...], wait: bool, timeout: float, g
     keys, started_at = [response["AllocationID"] for response in stopped], time.monotonic()
     first, more = stopped[0], {"AllocationIDs": keys} if len(keys) > 1 else {}
     for key in keys if wait else ():
-        while (status := session.get(f"/allocations/{key}/")["status"]) in UNENDED:
-            if time.monotonic() > started_at + timeout:
-                session.show({**first, **more}, lambda out: None)
-                session.output.log(
-                    f"still {get_state_label(status).lower()} after {timeout:g} s; "
-                    f"{_format_service_name(session, deployment, key)} {_describe_requested_action(first, 'stop')}"
-                )
-                session.exit(EXIT_TIMED_OUT)
-            sleep_before_next_poll(started_at)
+        status = _wait_for_allocation_end(session, key, started_at + timeout - time.monotonic())
+        if status in UNENDED:
+            session.show({**first, **more}, lambda out: None)
+            session.output.log(
+                f"still {get_state_label(status).lower()} after {timeout:g} s; "
+                f"{_format_service_name(session, deployment, key)} {_describe_requested_action(first, 'stop')}"
+            )
+            session.exit(EXIT_TIMED_OUT)
         first.pop("Unreached", None)
     outcomes = {
         response["AllocationID"]: "has ended" if wait else _describe_requested_action(response, "stop")

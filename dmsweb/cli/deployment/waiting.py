@@ -50,6 +50,7 @@ class EventPrinter:
         self._path = f"/deployments/{deployment_id}/events/"
         self._event_offset = event_offset
         self._next = 0.0
+        self._has_postponed = False
         self._last = ""
         self._key = deployment_id
         self._started_at = self._printed_at = time.monotonic()
@@ -59,9 +60,15 @@ class EventPrinter:
         """The names of its ensemble nodes, which sentences leave out."""
         return set(self._session.deployment(self._key)["ensemble"]["V1"]["nodes"])
 
+    def is_due(self) -> bool:
+        """Return whether there may be something to print even without a further change."""
+        now = time.monotonic()
+        return now >= self._next and (self._has_postponed or now - self._printed_at >= SILENCE_MAX_S)
+
     def print_new_events(self, *, last: bool = False) -> None:
         """Print what is new, if the last look was long enough ago or there will be no other."""
-        if not last and time.monotonic() < self._next:
+        self._has_postponed = not last and time.monotonic() < self._next
+        if self._has_postponed:
             return
         self._next = time.monotonic() + STEPS_EVERY_S
         for event in self._session.pages(self._path, start=self._event_offset):
@@ -100,7 +107,9 @@ def wait_for_deployment(
 ) -> AwaitedDeployment:
     """Wait for a deployment as `wait_until_settled` does, and show its steps but the first `event_offset` ones."""
     event_printer = EventPrinter(session, deployment_id, event_offset)
-    document = wait_until_settled(session, deployment_id, timeout_s, event_printer.print_new_events)
+    document = wait_until_settled(
+        session, deployment_id, timeout_s, event_printer.print_new_events, event_printer.is_due
+    )
     event_printer.print_new_events(last=True)
     return document
 

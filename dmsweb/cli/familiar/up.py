@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from threading import Event
@@ -22,7 +21,7 @@ from dmsweb.cli.deployment.project import resolve_deployment_name
 from dmsweb.cli.deployment.waiting import print_failed_log_tails
 from dmsweb.cli.familiar.deployed_project import DeployedProject
 from dmsweb.client.instances import UNENDED, fetch_instances
-from dmsweb.client.waiting import sleep_before_next_poll
+from dmsweb.client.waiting import watch_site
 
 WAIT_S = 900.0
 
@@ -170,16 +169,20 @@ def _follow_logs_then_stop(
 
 def _stop_when_service_exits(session: Session, name: str, exit_services: Collection[str], over: Event) -> int:
     """Stop the project when one of the services has ended, and return its exit code."""
-    started_at = time.monotonic()
-    while (code := _find_first_exit_code(session, name, exit_services)) is None and not over.is_set():
-        sleep_before_next_poll(started_at)
+    group = f"deployment.{session.deployment(name)['id']}"
+    for code in watch_site(
+        session, group, lambda: _find_first_exit_code(session, name, exit_services), wake_if=over.is_set
+    ):
+        if code is not None or over.is_set():
+            break
     try:
         session.call("/dms/node/deployment/shutdown", {"ID": name})
     except Refusal:
         if session.deployment(name)["status"] not in (*TERMINAL, "ShuttingDown"):  # else it ends by itself
             raise
-    while session.deployment(name)["status"] not in TERMINAL and not over.is_set():
-        sleep_before_next_poll(started_at)
+    for document in watch_site(session, group, lambda: session.deployment(name), wake_if=over.is_set):
+        if document["status"] in TERMINAL or over.is_set():
+            break
     return EXIT_FAILED if code is None else code
 
 

@@ -16,7 +16,7 @@ from dmsweb.cli.deployment.show import fetch_full_deployment
 from dmsweb.cli.help.text import format_full_help
 from dmsweb.client.instances import fetch_instances, format_deployment_state
 from dmsweb.client.optional_requests import warn_on_refusal
-from dmsweb.client.waiting import sleep_before_next_poll
+from dmsweb.client.waiting import watch_deployment
 
 
 @cli_command("inspect", help="Print everything about deployments, as a JSON list.")
@@ -34,11 +34,11 @@ def wait(session: Session, deployments: tuple[str, ...], timeout: float | None) 
     started_at, items = time.monotonic(), []
     for document in [session.deployment(key) for key in deployments]:
         deployment = document
-        while deployment["status"] not in TERMINAL and (
-            timeout is None or time.monotonic() < started_at + timeout
-        ):
-            sleep_before_next_poll(started_at)
-            deployment = session.deployment(deployment["id"])
+        if document["status"] not in TERMINAL:
+            left_s = None if timeout is None else started_at + timeout - time.monotonic()
+            for deployment in watch_deployment(session, document["id"], left_s):
+                if deployment["status"] in TERMINAL:
+                    break
         code = (
             _fetch_exit_code(session, deployment["id"], deployment["status"])
             if deployment["status"] in TERMINAL

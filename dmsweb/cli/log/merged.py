@@ -9,7 +9,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -20,7 +20,8 @@ from dmsweb.cli.common.output import LogSanitizer
 from dmsweb.cli.common.session import Session
 from dmsweb.client import answers
 from dmsweb.client.instances import UNENDED, fetch_instances, format_full_name, matches_instance_name
-from dmsweb.client.logs import STAMP, build_log_path, iter_whole_lines
+from dmsweb.client.live_updates import LiveSubscription
+from dmsweb.client.logs import STAMP, LogPosition, build_log_path, iter_whole_lines, strip_timestamp
 from dmsweb.client.transport import Transport
 
 IN_MEMORY_BYTES = 1 << 20
@@ -61,7 +62,7 @@ class LogPrinter:
             return
         lines = text.removesuffix(b"\n").split(b"\n")
         if not self.timestamps:
-            lines = [line[match.end() :] if (match := STAMP.match(line)) else line for line in lines]
+            lines = [strip_timestamp(line) for line in lines]
         self.print_chunk(row, kind, b"".join(head + line + b"\n" for line in lines))
 
 
@@ -111,7 +112,7 @@ class InstanceLogState:
     plain: bool
     open: bool = False
     trouble: str = ""
-    last: bytes = b""  # the time of the last line
+    position: LogPosition = field(default_factory=LogPosition)
 
 
 class MergedLogFollower:
@@ -143,12 +144,21 @@ class MergedLogFollower:
         self._start_readers(rows, self._params)
         # A log that begins later is shown from its first line.
         later = {name: value for name, value in self._params.items() if name != "tail"}
+        with closing(LiveSubscription(self._session, f"deployment.{self._id}")) as subscription:
+            while True:
+                self._print_until_change(subscription)
+                changing = not self._is_reading() and self._session.deployment(self._id)["status"] in CHANGING
+                rows = self._fetch_instances()
+                self._start_readers(rows, later)
+                if not (changing or self._is_reading()) and all(map(_has_ended, rows)):
+                    return
+
+    def _print_until_change(self, subscription: LiveSubscription) -> None:
+        """Print what the readers bring, until one of them has ended or the deployment may have changed."""
+        open_readings = [reading for reading in self._readings.values() if reading.open]
         while True:
             self._print_for(POLL_S)
-            changing = not self._is_reading() and self._session.deployment(self._id)["status"] in CHANGING
-            rows = self._fetch_instances()
-            self._start_readers(rows, later)
-            if not (changing or self._is_reading()) and all(map(_has_ended, rows)):
+            if not all(reading.open for reading in open_readings) or subscription.wait_for_change(0):
                 return
 
     def _fetch_instances(self) -> list[answers.Allocation]:
@@ -178,21 +188,20 @@ class MergedLogFollower:
                 continue
             elif plain:
                 reading.params = {**params, "attempt": row["attempt"]}
-            elif reading.last:
-                reading.params = {**params, "since": reading.last.decode()}
             reading.row, reading.open = row, True
             threading.Thread(target=self._read, args=(reading,), name="log", daemon=True).start()
 
     def _read(self, reading: InstanceLogState) -> None:
         end: Refusal | None = None
-        params = reading.params if reading.plain else {**reading.params, "timestamps": "1"}
+        path = build_log_path(reading.row)
         try:
             client = Transport.connect(self._session.home, self._session.url, self._session.token)
             with client.http:
-                frames = client.log(build_log_path(reading.row), **params)
-                for frame in (
-                    frames if reading.plain else _skip_printed_lines(reading, iter_whole_lines(frames))
-                ):
+                if reading.plain:
+                    frames = client.log(path, **reading.params)
+                else:
+                    frames = reading.position.read_new_frames(client, path, reading.params)
+                for frame in frames:
                     self._frames.put((reading, frame))
         except Refusal as refusal:
             end = refusal
@@ -232,16 +241,3 @@ def _has_more(reading: InstanceLogState, row: answers.Allocation) -> bool:
     if reading.plain:  # without times, a second reading of the same attempt would repeat it
         return not _has_ended(row) and row["attempt"] > reading.row["attempt"]
     return not _has_ended(row) or row["attempt"] > reading.row["attempt"]
-
-
-def _skip_printed_lines(reading: InstanceLogState, frames: Iterable[Frame]) -> Iterator[Frame]:
-    """Yield the lines that an earlier reading has not brought, and note the time of the last one."""
-    before = reading.last
-    for kind, text in frames:
-        if kind != NOTICE:
-            lines = text.removesuffix(b"\n").split(b"\n")
-            new = [(at, line) for at, _, line in _attach_timestamps(lines, 0) if not at or at > before]
-            text = b"".join(line + b"\n" for _, line in new)
-            reading.last = max([reading.last, *(at for at, _ in new)])
-        if text:
-            yield kind, text

@@ -24,10 +24,10 @@ class StartProgress:
         self._has_output = False
         self._lock = threading.RLock()
 
-    def show(self, deployment: answers.DeploymentDetail, allocation: answers.Allocation | None) -> None:
-        """Show the present step. Once the command has started, the line is left to its output."""
+    def show(self, reason: str, allocation: answers.Allocation | None) -> None:
+        """Show the step, or the `reason` to wait. Once the command has started, the line is left to its output."""
         if allocation is None:
-            self._draw(translate_to_ui_terms(deployment["reason"]) or "looking for a machine")
+            self._draw(translate_to_ui_terms(reason) or "looking for a machine")
             return
         self.show_machine(allocation)
         self._draw((allocation["progress"] or "starting") if allocation["status"] == "pending" else "")

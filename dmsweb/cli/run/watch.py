@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, TypedDict
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -25,12 +25,21 @@ from dmsweb.cli.run.follower import LogStreamFollower
 from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.client import answers
 from dmsweb.client.files.results import ResultsDownloader
-from dmsweb.client.waiting import watch_site
+from dmsweb.client.waiting import fetch_allocations, watch_site
 from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 EXIT_DMS_ERROR = 125  # dms failed, not the command; `exec` uses the same code
 EXIT_INTERRUPTED = 130
 BY_SIGNAL = 128
+
+
+class RunState(TypedDict):
+    """The fields of a deployment that a run reads at each change. The whole of it costs the site many more queries."""
+
+    status: str
+    reason: str
+    reasons: list[answers.Reason]
+    awaits: bool | None
 
 
 class RunWatcher:
@@ -67,6 +76,7 @@ class RunWatcher:
         self.at_terminal = sys.stderr.isatty() and not session.json
         self.progress = StartProgress(session.output)
         self.is_starting = True
+        self._allocations: list[answers.Allocation] | None = None
 
     def follow_until_exit(self, remove: bool) -> int:
         """Follow the deployment until it has ended, and return the exit code."""
@@ -101,11 +111,13 @@ class RunWatcher:
             except OSError:  # its terminal has closed, and the run must be cleared away all the same
                 os.dup2(os.open(os.devnull, os.O_WRONLY), stream)
 
-    def _wait_until_ended(self) -> answers.DeploymentDetail | None:
+    def _wait_until_ended(self) -> RunState | None:
         """Return the deployment when it has ended, or None after the second Ctrl-C."""
         while True:
             try:
-                for document in watch_site(self.session, self._poll):
+                for document in watch_site(
+                    self.session, f"deployment.{self.key}", self._poll, wake_if=self._has_work
+                ):
                     if document["status"] in TERMINAL:
                         return document
                     self._shut_down_if_due()
@@ -122,19 +134,38 @@ class RunWatcher:
                 self._log("shutting it down; press Ctrl-C again to return without waiting")
                 self._shut_down()
 
+    def _has_work(self) -> bool:
+        """Return whether something is to be done that no change on the site will announce."""
+        return (
+            self.session.interrupted or self._has_new_signal() or self._is_overdue() or self._should_attach()
+        )
+
+    def _has_new_signal(self) -> bool:
+        return bool(self.signal) and not self.interrupts
+
+    def _is_overdue(self) -> bool:
+        return self.limit is not None and time.monotonic() > self.limit and not self.timed_out
+
+    def _should_attach(self) -> bool:
+        return self.tty and self.status == "Running" and not self.attached and not self.interrupts
+
     def _shut_down_if_due(self) -> None:
-        if self.signal and not self.interrupts:
+        if self._has_new_signal():
             self.interrupts = 1
             self._shut_down()
             with suppress(OSError):  # the reader of a pipe may have got the same signal
                 self._log(f"{signal.Signals(self.signal).name}: shutting it down")
-        if self.limit is not None and time.monotonic() > self.limit and not self.timed_out:
+        if self._is_overdue():
             self.timed_out = True
             self._log(f"not finished after {self.timeout_s:g} s: shutting it down")
             self._shut_down()
 
-    def _poll(self) -> answers.DeploymentDetail:
-        document = self.session.deployment(self.key)
+    def _poll(self) -> RunState:
+        # Sites before release 0.5 ignore `fields`.
+        document: RunState = self.session.get(
+            f"/deployments/{self.key}/", fields=",".join(RunState.__annotations__)
+        )
+        self._allocations = None
         has_changed, self.status = document["status"] != self.status, document["status"]
         if document.get("awaits") and document["status"] == "Preparing" and "awaits" not in self.said:
             self.said.add("awaits")
@@ -142,7 +173,7 @@ class RunWatcher:
         if self.at_terminal and (self.is_starting or has_changed):
             self._show_progress(document)
         if self.tty and document["status"] not in TERMINAL:
-            if document["status"] == "Running" and not self.attached and not self.interrupts:
+            if self._should_attach():
                 self._print_ports()
                 self._attach()
         elif not self.attached and (has_changed or not self.followers or self.followers[-1].has_ended):
@@ -151,18 +182,24 @@ class RunWatcher:
             self._print_ports()
         return document
 
+    def _fetch_allocations(self) -> list[answers.Allocation]:
+        """Return the allocations. They are read at most once after each reading of the deployment."""
+        if self._allocations is None:
+            self._allocations = fetch_allocations(self.session, self.key)
+        return self._allocations
+
     def _log(self, text: str) -> None:
         self.progress.clear()
         self.session.output.log(text)
 
-    def _show_progress(self, document: answers.DeploymentDetail) -> None:
-        allocation = next(iter(self.session.pages("/allocations/", deployment=self.key)), None)
+    def _show_progress(self, document: RunState) -> None:
+        allocation = next(iter(self._fetch_allocations()), None)
         self.is_starting = allocation is None or allocation["status"] == "pending"
-        self.progress.show(document, allocation)
+        self.progress.show(document["reason"], allocation)
 
     def _follow_current_instance(self) -> None:
         """Print the log of the task's instance. It gets another one if its GPU fails or its machine is taken back."""
-        allocations = self.session.pages("/allocations/", deployment=self.key)
+        allocations = self._fetch_allocations()
         if not allocations:
             return
         current = allocations[0]
@@ -220,7 +257,7 @@ class RunWatcher:
 
     def _print_ports(self) -> None:
         self.said.add("ports")
-        for item in self.session.pages("/allocations/", deployment=self.key):
+        for item in self._fetch_allocations():
             for port in item["ports"]:
                 self._log(f"port {port['public']} leads to {port['private']}/{port['protocol']}")
 
@@ -231,12 +268,12 @@ class RunWatcher:
             # The deployment may have ended by itself at this moment; the next poll shows that.
             self._log(refusal.detail)
 
-    def _report_outcome(self, document: answers.DeploymentDetail, remove: bool) -> int:
+    def _report_outcome(self, document: RunState, remove: bool) -> int:
         if self.feeder is not None:
             self.feeder.finish()
         for follower in self.followers:
             follower.finish()
-        allocations = self.session.pages("/allocations/", deployment=self.key)
+        allocations = self._fetch_allocations()
         exit_code = allocations[0]["exit_code"] if allocations else None
         code = self._compute_exit_code(document, exit_code)
         reasons = document["reasons"] if exit_code is None and document["status"] == "Failed" else []
@@ -271,14 +308,13 @@ class RunWatcher:
         for text in missing:
             self.session.output.print_problem({"detail": f"a part of the output is missing: {text}"})
         if document["status"] == "Failed":
-            self._explain_failure(document, allocations, exit_code)
+            self._explain_failure(allocations, exit_code)
         if remove:
             self._delete_deployment(has_output=not missing)
         return code
 
-    def _explain_failure(
-        self, document: answers.DeploymentDetail, allocations: list[answers.Allocation], exit_code: int | None
-    ) -> None:
+    def _explain_failure(self, allocations: list[answers.Allocation], exit_code: int | None) -> None:
+        document = self.session.deployment(self.key)
         if remedy := explain_local_image(self.session, document, allocations):
             self.session.output.report_problem(remedy)
         elif exit_code is None or allocations[0]["reason"] != "exit_code":
@@ -290,7 +326,7 @@ class RunWatcher:
         elif self.at_terminal:  # a script gets only the command's own output
             print_placement_warnings(self.session, document.get("warnings", []), with_rights=True)
 
-    def _compute_exit_code(self, document: answers.DeploymentDetail, exit_code: int | None) -> int:
+    def _compute_exit_code(self, document: RunState, exit_code: int | None) -> int:
         if self.timed_out:
             return EXIT_TIMED_OUT
         if self.interrupts:

@@ -86,9 +86,9 @@ def test_progress_never_overwrites_the_output_of_the_command(monkeypatch):
     with os.fdopen(screen) as reader, os.fdopen(device, "w") as terminal, monkeypatch.context() as patch:
         patch.setattr(sys, "stderr", terminal)
         progress = StartProgress(Output())
-        progress.show({}, allocation | {"progress": "image 40 %"})
+        progress.show("", allocation | {"progress": "image 40 %"})
         progress.yield_to_output()
-        progress.show({}, allocation | {"progress": "image 100 %"})
+        progress.show("", allocation | {"progress": "image 100 %"})
         Output().log("output")
         assert reader.buffer.readline() == b"running on gpu-pc\r\n"
         assert reader.buffer.readline().decode() == f"{ERASE}image 40 %{ERASE}output\r\n"

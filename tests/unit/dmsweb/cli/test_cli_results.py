@@ -156,7 +156,7 @@ def test_rm_deletes_a_run_only_if_its_output_and_results_have_come_back(
     session: Any = SimpleNamespace(
         **dict.fromkeys(("home", "url", "token", "json")),
         output=Output(),
-        deployment=lambda key: {"status": "Completed", "reason": ""},
+        get=lambda path, **params: {"status": "Completed", "reason": ""},
         pages=lambda path, **params: lists[path],
         call=lambda behavior, payload: called.append(behavior),
         show=lambda *_: None,

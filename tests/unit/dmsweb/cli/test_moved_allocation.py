@@ -218,7 +218,9 @@ def test_commands_show_the_replaced_instance_only_on_request(moved: Moved, dms: 
 def test_stop_waits_for_the_end_of_one_allocation(
     moved: Moved, dms: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(control, "sleep_before_next_poll", lambda began: world.ended(moved.new, "stopped"))
+    monkeypatch.setattr(
+        "dmsweb.client.waiting.sleep_before_next_poll", lambda began: world.ended(moved.new, "stopped")
+    )
     assert dms(control.stop, "shop", "web", "--wait") == "web of shop has ended\n"
 
 

@@ -1,0 +1,92 @@
+"""Learns from the WebSocket of the site's pages when a deployment or an array has changed."""
+
+from __future__ import annotations
+
+import json
+import time
+from contextlib import ExitStack, suppress
+from typing import TYPE_CHECKING
+
+from capabilities.rules.refusal import Refusal
+from deployments.rules.events import RECHECK_S
+from dmsweb.client.session import SiteSession
+
+if TYPE_CHECKING:
+    from websockets.sync.client import ClientConnection
+
+# Short, because the wait stands still meanwhile, and works without the socket.
+HANDSHAKE_TIMEOUT_S = 2.0
+RECONNECT_S, RECONNECT_MAX_S = 5.0, 300.0
+
+
+class LiveSubscription:
+    """A subscription to one group of live updates, such as `deployment.<id>`. It connects at the first wait.
+
+    Without the socket, anything may have changed at any time, so the caller polls. That happens while the site or its
+    Redis is away, behind a proxy without WebSockets, and if the site refuses the group.
+    """
+
+    def __init__(self, session: SiteSession, group: str) -> None:
+        self._session = session
+        self._group = group
+        self._socket: ClientConnection | None = None
+        self._cleanup = ExitStack()
+        self._connect_at = 0.0
+        self._reconnect_s = RECONNECT_S
+        self._recheck_at = 0.0
+
+    def wait_for_change(self, timeout_s: float) -> bool:
+        """Return True as soon as the caller should read the object again, or False after the timeout."""
+        if self._socket is None:
+            # Also if this succeeds, a change may have come before it.
+            self._connect_if_due()
+        elif not self._receive_updates(self._socket, timeout_s) and time.monotonic() < self._recheck_at:
+            return False
+        self._recheck_at = time.monotonic() + RECHECK_S
+        return True
+
+    def close(self) -> None:
+        """Close the socket, if there is one."""
+        self._socket = None
+        self._cleanup.close()
+
+    def _connect_if_due(self) -> None:
+        if time.monotonic() < self._connect_at:
+            return
+        # Imported here, so that it loads while the site works, and not before the command's first request.
+        from websockets.exceptions import WebSocketException
+        from websockets.sync.client import connect
+
+        from dmsweb.client.sockets import build_websocket_arguments
+
+        # ImportError: the environment names a SOCKS proxy, which needs a further package.
+        with suppress(OSError, WebSocketException, Refusal, ValueError, ImportError):
+            url, options = build_websocket_arguments(self._session.client, "/ws/live/")
+            options |= {"open_timeout": HANDSHAKE_TIMEOUT_S, "max_queue": 1024}
+            # The site sends the pings. Our own would need a thread, which logs a failure to stderr.
+            socket = self._cleanup.enter_context(
+                connect(url, ping_interval=None, close_timeout=0.2, **options)
+            )
+            socket.send(json.dumps({"subscribe": [self._group]}))
+            if json.loads(socket.recv(HANDSHAKE_TIMEOUT_S)).get("subscribed"):
+                self._socket, self._reconnect_s = socket, RECONNECT_S
+        self._connect_at = time.monotonic() + self._reconnect_s
+        if self._socket is None:
+            self.close()
+            self._reconnect_s = min(2 * self._reconnect_s, RECONNECT_MAX_S)
+
+    def _receive_updates(self, socket: ClientConnection, timeout_s: float) -> bool:
+        """Take all updates that have arrived, or wait for one. A lost connection counts as one."""
+        from websockets.exceptions import ConnectionClosed
+
+        has_update = False
+        try:
+            socket.recv(timeout_s)
+            has_update = True
+            while True:
+                socket.recv(0)
+        except TimeoutError:
+            return has_update
+        except ConnectionClosed:
+            self.close()
+            return True
