@@ -108,3 +108,10 @@ def test_unreachable_database_is_explained(taken, tmp_path):
     url = f"postgresql://dms@127.0.0.1:{free_port()}/dms"
     with pytest.raises(Refusal, match="database, which holds its release, does not answer"):
         publication.publish_release(url, made(tmp_path, "0.2.0-a", 1))
+
+
+def test_installation_waits_longer_for_the_database_unless_the_address_sets_a_timeout(postgres_spare_url):
+    separator = "&" if "?" in postgres_spare_url else "?"
+    for option, expected in (("", "15"), (f"{separator}connect_timeout=40", "40")):
+        with publication._connect(postgres_spare_url + option) as database:
+            assert database.info.get_parameters()["connect_timeout"] == expected

@@ -115,9 +115,9 @@ def install_site_release(url: str, report: Callable[[str], object]) -> bool:
 
 
 def _connect(url: str) -> psycopg.Connection:
-    parameters = DatabaseAddress.parse(url).build_libpq_parameters() | {
-        "connect_timeout": str(CONNECT_TIMEOUT_S)
-    }
+    address = DatabaseAddress.parse(url)
+    timeout_s = address.options.get("connect_timeout", str(CONNECT_TIMEOUT_S))
+    parameters = address.build_libpq_parameters() | {"connect_timeout": timeout_s}
     try:
         return psycopg.connect(make_conninfo(**parameters))
     except psycopg.OperationalError as error:
