@@ -22,6 +22,7 @@ from node.admin import NodeAdmin, invoke_and_report
 from node.capability.views import BENCHMARK
 from node.machine.rules.gpu_state import GpuStatus, find_gpu_states
 from node.machine.rules.hardware import GpuUse
+from node.machine.rules.quantities import GIB
 from node.machine.services.balance import build_ledger_account
 from node.machine.views import DRAIN
 from node.models import Node, Reservation, UsageSample
@@ -29,8 +30,6 @@ from node.pages.rules.formats import format_core_number, format_count, format_gi
 from node.pages.rules.states import ACTIONS, get_state_label
 from node.selectors import read_row_resources
 from node.workers.selectors import WITHOUT_WORKER, compute_node_state
-
-GIB = 1024**3
 
 
 @dataclass(frozen=True, slots=True)
