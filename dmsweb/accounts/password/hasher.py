@@ -104,12 +104,13 @@ class HashProcess:
 def _start_helper_process() -> subprocess.Popen[bytes]:
     arguments = [str(NUMBERS.password_helper_idle_s), str(NUMBERS.password_nice)]
     # The helper's input ends when this process ends in any way, and then the helper ends. Ctrl-C does not reach it.
+    # It must stay in this session: on desktops, Linux compares nice values only within a session (autogroups).
     return subprocess.Popen(
         [sys.executable, "-I", hashing.__file__, *arguments],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         bufsize=0,
-        start_new_session=True,
+        process_group=0,
     )
 
 

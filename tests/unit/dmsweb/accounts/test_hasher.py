@@ -70,6 +70,8 @@ def test_hashing_gives_way_to_everything_else(ours):
     hasher._get_helper_pool().put(helper)
     assert os.getpriority(os.PRIO_PROCESS, process_of(helper).pid) == min(19, before + NUMBERS.password_nice)
     assert os.getpriority(os.PRIO_PROCESS, 0) == before
+    assert os.getsid(process_of(helper).pid) == os.getsid(0), "a nice value counts only within a session"
+    assert os.getpgid(process_of(helper).pid) != os.getpgid(0), "Ctrl-C must not reach the helper"
 
 
 def test_no_more_are_hashed_at_once_than_there_are_helpers(ours, monkeypatch):
