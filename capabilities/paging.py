@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from django.core.paginator import Page, Paginator
-from django.db.models import QuerySet
+from django.db.models import F, QuerySet
 from django.db.models.sql.where import WhereNode
 
 if TYPE_CHECKING:
@@ -18,13 +18,16 @@ else:
     Rows = Paginator
 
 
-def load_page_rows(rows: QuerySet[Any], start: int, stop: int) -> list[Any]:
-    """Return the rows from `start` up to `stop` in the order of `rows`, in two queries."""
+def load_page_rows(rows: QuerySet[Any], start: int, stop: int, **annotations: F) -> list[Any]:
+    """Return the rows from `start` up to `stop` in the order of `rows`, in two queries.
+
+    Only the second query has the `annotations`, so their joins do not slow the search for the keys.
+    """
     keys = list(rows.values_list("pk", flat=True)[start:stop])
     unfiltered = rows.order_by()
     # The keys are enough. With the other conditions, databases choose slower query plans.
     unfiltered.query.where = WhereNode()
-    rows_by_key = {row.pk: row for row in unfiltered.filter(pk__in=keys)}
+    rows_by_key = {row.pk: row for row in unfiltered.filter(pk__in=keys).annotate(**annotations)}
     return [rows_by_key[key] for key in keys if key in rows_by_key]
 
 

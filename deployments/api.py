@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import asdict
+from datetime import UTC
 from typing import Any, ClassVar, TypedDict
 
-from django.db.models import Q, QuerySet
+from django.db.models import F, Q, QuerySet
 from django.http import HttpResponseBase
 from django.utils.functional import cached_property
 from drf_spectacular.utils import OpenApiParameter, extend_schema, extend_schema_field
@@ -17,7 +18,6 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from capabilities.caller import detect_request_source, get_caller_identity
-from capabilities.paging import prefix_related_fields
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
 from deployments.access.open.selectors import Publication, group_publications
@@ -35,7 +35,6 @@ from deployments.selectors import (
     deployment_get,
     events_visible_to,
     list_placement_warnings,
-    select_related_version,
     sum_needed_resources,
     visible_to,
 )
@@ -52,7 +51,6 @@ from deployments.storage.files.api import (
 from node.capability.rules.money import TotalDocument
 from node.machine.api import AllocationId
 from node.machine.rules.gpus import GpuDocument
-from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import ExportMixin, build_paginated_response, paginated_action
 from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
 from node.pages.rest_fields import NAME_LOOKUP, STATE_HELP
@@ -60,6 +58,7 @@ from node.pages.rules.states import get_state_label
 from node.pages.shapes import schema_from_return_type
 from node.peers.selectors.names import SiteNames
 
+VERSION_HELP = "The number of the version that is wanted."
 ROW_ACTIONS = {
     "get": "retrieve",
     "head": "retrieve",
@@ -88,8 +87,9 @@ class Machine(TypedDict):
 class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
     """A deployment as lists show it."""
 
-    owner = serializers.CharField(source="owner.did", read_only=True)
-    orchestrator = serializers.CharField(source="orchestrator.name", read_only=True)
+    # Fields of related rows come from `DeploymentViewSet.page_annotations`.
+    owner = serializers.CharField(source="owner_did", read_only=True)
+    orchestrator = serializers.CharField(source="orchestrator_name", read_only=True)
     job_of = serializers.SerializerMethodField(
         help_text="Name of the site that orchestrates it; empty for this site."
     )
@@ -98,10 +98,8 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
     queue_why = serializers.SerializerMethodField(
         help_text="Why it has this place; empty if it does not wait."
     )
-    owner_name = serializers.CharField(source="owner.name", read_only=True)
-    version = serializers.IntegerField(
-        source="version.number", read_only=True, help_text="The number of the version that is wanted."
-    )
+    owner_name = serializers.CharField(read_only=True)
+    version = serializers.IntegerField(source="version_number", read_only=True, help_text=VERSION_HELP)
     needed = serializers.SerializerMethodField()
     public = serializers.SerializerMethodField(help_text=PUBLIC_HELP)
 
@@ -216,6 +214,11 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
 
     class Meta:
         model = Deployment
+        # Without a fixed zone, each value looks up the current one.
+        extra_kwargs: ClassVar = {
+            name: {"default_timezone": UTC}
+            for name in ("deadline_at", "created_at", "updated_at", "running_at", "completed_at")
+        }
         fields: tuple[str, ...] = (
             "id",
             "name",
@@ -256,6 +259,10 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
 class DeploymentDetailSerializer(DeploymentSerializer):
     """A deployment with its ensemble, its manifest and the reasons for its status."""
 
+    owner = serializers.CharField(source="owner.did", read_only=True)
+    owner_name = serializers.CharField(source="owner.name", read_only=True)
+    orchestrator = serializers.CharField(source="orchestrator.name", read_only=True)
+    version = serializers.IntegerField(source="version.number", read_only=True, help_text=VERSION_HELP)
     team = serializers.CharField(read_only=True, allow_null=True, help_text="The team that shares it.")
     source = serializers.CharField(read_only=True, help_text="The YAML as submitted.")  # type: ignore[assignment]
     ensemble = serializers.JSONField(read_only=True, help_text="The parsed ensemble (V1).")
@@ -381,6 +388,13 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
     ordering_fields: ClassVar = ["created_at", "updated_at", "name", "status"]
     search_fields: ClassVar = ["name", "^id"]
     ordering: ClassVar = ["-created_at", "-pk"]
+    # Plain values: `select_related` would build three more model objects for each row.
+    page_annotations: ClassVar = {
+        "owner_did": F("owner__did"),
+        "owner_name": F("owner__name"),
+        "orchestrator_name": F("orchestrator__name"),
+        "version_number": F("version__number"),
+    }
 
     def search_also(self, word: str) -> Q:
         """Search in reasons too, but only where the status has one: that avoids reading all other rows."""
@@ -389,13 +403,12 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
 
     def get_queryset(self) -> QuerySet[Deployment]:
         """Return the deployments that the caller may see; lists leave out the long columns."""
-        rows = visible_to(get_caller_identity(self.request)).select_related("owner", "orchestrator")
-        left_out = (*LIST_DEFERRED_FIELDS, *prefix_related_fields("orchestrator", NODE_DOCUMENTS))
+        rows = visible_to(get_caller_identity(self.request))
         if self.action != "list":
             return rows
         if not self.request.query_params.get("series"):
             rows = rows.filter(series="")
-        return select_related_version(rows).defer(*left_out)
+        return rows.defer(*LIST_DEFERRED_FIELDS)
 
     def get_serializer_class(self) -> type[serializers.BaseSerializer[Any]]:
         """Return the serializer of a list or of one deployment."""

@@ -96,10 +96,20 @@ class CheckedFilters(DjangoFilterBackend):  # type: ignore[misc]
     """Filters by the declared fields. The refusal of an impossible value lists the possible ones."""
 
     filterset_base = Filters
+    _classes: ClassVar[dict[tuple[type, str], type[FilterSet] | None]] = {}
+
+    def get_filterset_class(self, view: Any, queryset: QuerySet[Any] | None = None) -> type[FilterSet] | None:
+        """Return the filters of the view's action. The library would build their class for each request."""
+        if queryset is None:
+            return getattr(view, "filterset_class", None)
+        key = (type(view), repr(getattr(view, "filterset_fields", None)))
+        if key not in self._classes:
+            self._classes[key] = super().get_filterset_class(view, queryset)
+        return self._classes[key]
 
     def filter_queryset(self, request: Request, queryset: QuerySet[Any], view: Any) -> QuerySet[Any]:
         """Return the matching rows. Raises Refusal."""
-        # The library makes a class and a form for each request, which takes longer than most queries.
+        # The library makes a form for each request, which takes longer than most queries.
         unfiltered = {"limit", "offset", "ordering", "search"}.issuperset(request.query_params)
         filters = None if unfiltered else self.get_filterset(request, queryset, view)
         if filters is None:
@@ -170,7 +180,7 @@ class Page(LimitOffsetPagination):
     max_limit = 1000
 
     def paginate_queryset(self, queryset: Any, request: Request, view: Any = None) -> list[Any] | None:
-        """Return the rows of the requested page."""
+        """Return the rows of the requested page. A view's own list gets its `page_annotations`."""
         limit = self.get_limit(request)
         if limit is None or not isinstance(queryset, QuerySet):
             return super().paginate_queryset(queryset, request, view)
@@ -178,7 +188,8 @@ class Page(LimitOffsetPagination):
         self.count, self.offset = self.get_count(queryset), self.get_offset(request)
         if self.offset >= self.count:
             return []
-        return load_page_rows(queryset, self.offset, self.offset + limit)
+        annotations = getattr(view, "page_annotations", {}) if getattr(view, "action", "") == "list" else {}
+        return load_page_rows(queryset, self.offset, self.offset + limit, **annotations)
 
     def get_paginated_response(self, data: Any) -> Response:
         """Return one page as `items`, `total` and `next`."""

@@ -90,9 +90,11 @@ def group_publications(deployment_ids: Iterable[str]) -> dict[str, list[Publicat
     by_deployment: dict[str, list[Publication]] = {}
     now = timezone.now()
     publishers: dict[int, Identity] = {}
-    for row in (
-        query_web_addresses().filter(deployment__in=list(deployment_ids)).order_by("allocation", "port")
-    ):
+    # Most lists have no publication, and building the wide join takes longer than this query.
+    published = WebAddress.objects.filter(deployment__in=list(deployment_ids)).order_by()
+    if not (address_ids := list(published.values_list("pk", flat=True))):
+        return {}
+    for row in query_web_addresses().filter(pk__in=address_ids).order_by("allocation", "port"):
         if publisher := row.published_by:
             # A list reads the rights of each publisher once, however many rows they have.
             row.published_by = publishers.setdefault(publisher.pk, enable_rights_cache(publisher))

@@ -15,6 +15,7 @@ from django.utils import timezone
 from capabilities.models import AuditEntry
 from capabilities.services import ensure_user_identity
 from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.api import DeploymentSerializer
 from deployments.models import Allocation, Bid, BidRequest, Deployment, DeploymentEvent
 from deployments.services.timeline import record_timeline_event
 from dmsweb.accounts.services import create_user
@@ -188,6 +189,14 @@ def test_a_list_takes_the_same_number_of_queries_however_long(here, people, path
             assert client.get(f"/api/v1/{path}/", {"limit": 1000}).status_code == 200
         counts.append(len(queries))
     assert counts[0] == counts[1] <= 8
+
+
+def test_listed_deployment_has_the_values_of_its_own_resource(here, people):
+    fill(here, people["alice"], "a", 2)
+    client = bearer(here.root.user)
+    listed = client.get("/api/v1/deployments/").json()["items"][0]
+    single = client.get(f"/api/v1/deployments/{listed['id']}/").json()
+    assert listed == {field: single[field] for field in DeploymentSerializer.Meta.fields}
 
 
 def test_tokens_are_made_listed_and_revoked(here, people):
