@@ -192,7 +192,6 @@ def test_a_list_takes_the_same_number_of_queries_however_long(here, people, path
 
 
 def test_listed_deployment_has_the_values_of_its_own_resource(here, people):
-    fill(here, people["alice"], "a", 2)
     client = bearer(here.root.user)
     listed = client.get("/api/v1/deployments/").json()["items"][0]
     single = client.get(f"/api/v1/deployments/{listed['id']}/").json()
