@@ -56,20 +56,20 @@ def measured(site: BenchSite, folder: Path) -> list[Result]:
 
 
 def _seconds(work: Callable[[], object]) -> float:
-    _warm()
+    warm_page_cache(WARM_BYTES)
     began = time.perf_counter()
     work()
     return time.perf_counter() - began
 
 
-def _warm() -> None:
+def warm_page_cache(size_bytes: int) -> None:
     """Use and free page cache, so that both sides of a comparison begin with memory that the machine really has.
 
     A virtual machine may return free memory to its host. The side that touches it next takes up to twice as long.
     """
     block = bytes(1 << 20)
     with tempfile.TemporaryFile() as file:
-        for _ in range(WARM_BYTES >> 20):
+        for _ in range(size_bytes >> 20):
             file.write(block)
 
 

@@ -22,6 +22,7 @@ from dmsweb.api.auth import BearerToken
 from node.peers.exclusions import describe_block
 
 SCHEME = b"bearer "
+TICKET_SCHEME = b"ticket "
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +85,14 @@ def authenticate_socket(scope: Mapping[str, Any]) -> UserAccess | None:
     if user is None or not user.is_authenticated or session is None or not session.session_key:
         return None
     return UserAccess(ensure_user_identity(user), user.pk, session=session.session_key)
+
+
+def read_ticket_header(scope: Mapping[str, Any]) -> str:
+    """Return the ticket that another site has sent as a header. Raise Refusal if there is none."""
+    authorization: bytes = dict(scope["headers"]).get(b"authorization", b"")
+    if authorization[: len(TICKET_SCHEME)].lower() != TICKET_SCHEME:
+        raise Refusal("ticket_spent", "there is no ticket", status=403)
+    return authorization[len(TICKET_SCHEME) :].decode("latin-1").strip()
 
 
 def _authenticate_token(header: bytes) -> UserAccess | None:

@@ -22,7 +22,7 @@ from deployments.access.open.services import CONNECTIONS, PortTicket, find_port_
 from deployments.lifecycle.allocation.selectors import load_supply_holder
 from deployments.models import Allocation
 from dmsweb.proxy.meter import METER
-from dmsweb.sockets.access import PeerSiteAccess, UserAccess, authenticate_socket
+from dmsweb.sockets.access import PeerSiteAccess, UserAccess, authenticate_socket, read_ticket_header
 from dmsweb.sockets.watch import ACCESS_ENDED, AccessWatchMixin, build_access_recheck
 from workers.streams.connection.replicas import ReplicaConnector, connect_to_instance, get_service_port
 from workers.streams.connection.source import Connected, Factory
@@ -31,7 +31,6 @@ from workers.streams.connection.transport import CarriedTransport
 
 ENDED, REFUSED = 1000, 4403
 CLOSED = (1000, 1001)  # codes of a client that has closed the socket itself
-SCHEME = b"ticket "
 
 
 class PortConsumer(AccessWatchMixin, AsyncWebsocketConsumer):  # type: ignore[misc]
@@ -168,10 +167,7 @@ class SitePortConsumer(PortConsumer):
 
     def read_ticket(self) -> PortTicket:
         """Return the ticket from the header, where no log shows it."""
-        authorization = dict(self.scope["headers"]).get(b"authorization", b"")
-        if authorization[: len(SCHEME)].lower() != SCHEME:
-            raise Refusal("ticket_spent", "there is no ticket", status=403)
-        return parse_port_ticket(authorization[len(SCHEME) :].decode("latin-1").strip())
+        return parse_port_ticket(read_ticket_header(self.scope))
 
     async def get_limit_holder(self) -> Holder:
         """Return the site, and its person who has the job."""

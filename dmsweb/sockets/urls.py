@@ -7,6 +7,7 @@ from typing import Any
 from channels.generic.websocket import AsyncWebsocketConsumer
 from django.urls import path, re_path
 
+from dmsweb.sockets.download import SiteDownloadConsumer
 from dmsweb.sockets.live import LiveConsumer
 from dmsweb.sockets.logs import LogConsumer
 from dmsweb.sockets.port import PortConsumer, SitePortConsumer
@@ -24,6 +25,7 @@ class NotFoundConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
 peer_site_urlpatterns: list[Any] = [
     path("ws/site/exec/<str:ticket>/", SiteTerminalConsumer.as_asgi()),
     path("ws/site/port/", SitePortConsumer.as_asgi()),
+    path("ws/site/download/", SiteDownloadConsumer.as_asgi()),
     re_path(r"", NotFoundConsumer.as_asgi()),
 ]
 websocket_urlpatterns: list[Any] = [

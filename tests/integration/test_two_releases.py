@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -132,6 +133,23 @@ def test_a_folder_and_its_results_travel_between_releases(
     finally:
         here.cli("drain", "--off")
     assert (out.read_text(), out.stat().st_mtime) == ("text", 1_600_000_000)
+
+
+@pytest.mark.parametrize("orchestrator", [0, 1])
+def test_files_of_several_chunks_travel_between_releases(
+    bed: Bed, release: str, tmp_path: Path, orchestrator: int
+) -> None:
+    if release == V0_1:
+        pytest.skip("files travel since 0.2.0")
+    here, out, content = bed.sites[orchestrator], tmp_path / "out", random.Random(3).randbytes(3 << 20)
+    (tmp_path / "source").write_bytes(content)
+    command = ["run", "--cpu", "0.1", "--rm", "--upload", str(tmp_path), "--results", f"made:{out}"]
+    here.cli("drain")
+    try:
+        here.cli(*command, "dms.local/base:1", "--", "cp", "source", "made")
+    finally:
+        here.cli("drain", "--off")
+    assert out.read_bytes() == content
 
 
 @only_with(V0_2, SOAK_0_1)

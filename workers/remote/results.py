@@ -32,6 +32,7 @@ from deployments.spec.formats.archives import END, ArchiveFilter, InvalidArchive
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, PATH_MAX
 from deployments.spec.formats.results import AttemptResults
 from deployments.storage.files.services import load_recorded_results, record_results
+from deployments.storage.files.site_downloads import build_results_changed_refusal
 from node.machine.rules.quantities import format_byte_size
 from node.models import Peer
 from node.peers.services.sending import PeerRequest, ask_many
@@ -45,6 +46,7 @@ from workers.storage.site import attempts
 from workers.storage.site.access import require_storage_marker, run_storage_operations
 from workers.streams.log.storage import RESULTS, RESULTS_OVER_MARKER, get_attempt_folder
 from workers.streams.node import is_sibling_node, read_node_stream, request_from_node
+from workers.streams.site_download import STREAM_SINCE, read_download, request_download_ticket
 from workers.streams.stream_requests import Results, ResultsVersion
 
 logger = logging.getLogger(__name__)
@@ -77,7 +79,7 @@ class RemoteResultsSource(Protocol):
 
 
 class SiteResultsSource:
-    """Asks the site that ran the allocation, with several messages at a time."""
+    """Asks the site that ran the allocation: for a stream, or with several messages at a time."""
 
     def __init__(self, allocation: Allocation, site: str) -> None:
         part = Part.objects.filter(deployment=allocation.deployment_id, site=site).first()
@@ -104,6 +106,17 @@ class SiteResultsSource:
 
     def read(self, info: ArchiveInfo, offset: int) -> Iterator[bytes]:
         """Yield the parts in their order."""
+        messages = self._read_in_messages(info, offset)
+        fits_one_message = info.size - offset <= BUNDLE_CHUNK_BYTES
+        if fits_one_message or self._peer is None or not self._peer.has_min_release(STREAM_SINCE):
+            return messages
+        request = {**self._base_request, "Offset": offset, "Bytes": 0}
+        response = request_download_ticket(self._peer, self._behavior, request)
+        if response.payload.get("Version") != info.version:
+            raise build_results_changed_refusal()
+        return read_download(response, fallback=messages)
+
+    def _read_in_messages(self, info: ArchiveInfo, offset: int) -> Iterator[bytes]:
         while offset < info.size:
             ends = min(info.size, offset + NUMBERS.files_asks_at_once * BUNDLE_CHUNK_BYTES)
             ranges = [
@@ -112,7 +125,7 @@ class SiteResultsSource:
             for (_, size), response in zip(ranges, self._request_ranges(ranges), strict=True):
                 data = base64.b64decode(str(response.get("Data") or ""))
                 if response.get("Version") != info.version or len(data) != size:
-                    raise Refusal("results_changed", "the results changed on their way", status=409)
+                    raise build_results_changed_refusal()
                 yield data
             offset = ends
 
@@ -242,6 +255,8 @@ def _fetch(allocation: Allocation, source: RemoteResultsSource) -> None:
         for data in source.read(info, file.tell()):
             require_free_disk()
             file.write(data)
+            if file.tell() > info.size:  # only the announced size has passed the limit above
+                break
         size = file.tell()
     if size != info.size:
         part.unlink()

@@ -11,17 +11,12 @@ from __future__ import annotations
 import base64
 import os
 
-from django.db.models import QuerySet
-
 from capabilities.rules.full_disk import require_free_disk
-from capabilities.rules.refusal import Refusal, not_found
-from deployments.models import Allocation, Part
 from deployments.remote.services.jobs import get_job_instance
 from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
-from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.storage.dataset.services import record_dataset_copies, require_shareable_original
+from deployments.storage.dataset.services import record_dataset_copies
 from deployments.storage.files.messages import (
     AddParts,
     BundleRequest,
@@ -38,10 +33,9 @@ from deployments.storage.files.services import (
     get_results_source,
     get_upload_store,
     load_recorded_results,
-    locate_bundle_store,
 )
+from deployments.storage.files.site_downloads import BundleDownload, ResultsDownload, issue_download_ticket
 from node.actors.registry import Call, behavior
-from node.models import Node
 
 
 @behavior("/dms/node/deployment/files/missing", request=PartNames, response=MissingParts)
@@ -67,40 +61,20 @@ def files_complete(call: Call, request: BundleRequest) -> BundleResponse:
 @behavior("/dms/ensemble/{id}/files", request=JobPartsRequest, response=Parts)
 def ensemble_files(call: Call, request: JobPartsRequest) -> Parts:
     """Return chunks of files to a site that runs an allocation with them; as many as fit into a message."""
-    parts = Part.objects.filter(
-        deployment=call.ensemble_id, site=call.invoker.did, epoch=request.epoch
-    ).select_related("deployment__owner")
-    row = parts.first()
-    used = Allocation.objects.filter(deployment=call.ensemble_id, node__site=call.invoker.did)
-    used = used.exclude(status__in=states.ALLOCATION_TERMINAL)
-    workloads = [
-        Workload.from_params(params) for params in used.values_list("spec__execution__params", flat=True)
-    ]
-    is_upload = any(request.bundle in workload.bundles for workload in workloads)
-    if row is not None and (is_upload or used.filter(checkpoint=request.bundle).exists()):
-        store = locate_bundle_store(row.deployment.owner, request.bundle)
-    elif row is not None and (nodes := _list_mounting_nodes(used, request.bundle)):
-        store = require_shareable_original(row.deployment.owner, request.bundle)
-        if request.bundle in request.chunks:  # a fetch begins with this chunk
-            record_dataset_copies(nodes, request.bundle, call.now)
-    else:
-        raise not_found("file", request.bundle[:16])
+    download = BundleDownload(call.ensemble_id, request.epoch, request.bundle)
+    store, mounting_nodes = download.require_source(call.invoker)
+    if request.stream or request.bundle in request.chunks:  # a fetch begins with this chunk
+        record_dataset_copies(mounting_nodes, request.bundle, call.now)
+    if request.stream:
+        return Parts(chunks=[], ticket=issue_download_ticket(call.invoker, download))
     encoded: list[str] = []
     left = BUNDLE_CHUNK_BYTES
-    for chunk in request.chunks:
-        if not store.is_chunk_in_bundle(request.bundle, chunk):
-            raise Refusal("not_found", f"the chunk {chunk[:16]} does not belong to these files", status=404)
-        data = store.read(chunk)
+    for data in download.read_chunks(store, request.chunks):
         left -= len(data)
         if encoded and left < 0:
             break
         encoded.append(base64.b64encode(data).decode())
     return Parts(chunks=encoded)
-
-
-def _list_mounting_nodes(allocations: QuerySet[Allocation], digest: str) -> set[Node]:
-    rows = allocations.select_related("node")
-    return {row.node for row in rows if any(file.digest == digest for file in row.workload.datasets)}
 
 
 @behavior(build_allocation_path("{id}", "results"), request=ResultsRequest, response=ResultsResponse)
@@ -118,8 +92,11 @@ def allocation_results(call: Call, request: ResultsRequest) -> ResultsResponse:
     with path.open("rb") as file:
         status = os.fstat(file.fileno())
         data = os.pread(file.fileno(), request.size, request.offset)
+    version = str(status.st_mtime_ns)
+    download = ResultsDownload(call.ensemble_id, request.epoch, request.alloc_name, version, request.offset)
     return ResultsResponse(
-        version=str(status.st_mtime_ns),
+        ticket=issue_download_ticket(call.invoker, download) if request.stream else None,
+        version=version,
         size=status.st_size,
         data=base64.b64encode(data).decode(),
         places=list(left.places),

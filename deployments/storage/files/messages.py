@@ -33,6 +33,7 @@ class Parts(Message):
     """The content of chunks, each in base64."""
 
     chunks: list[str] = Field(alias="Parts", max_length=CHUNKS_PER_REQUEST_MAX)
+    ticket: str | None = Field(None, alias="Ticket", description="Opens `/ws/site/download/` for a minute.")
 
 
 class AddParts(Message):
@@ -105,6 +106,7 @@ class JobPartsRequest(PartNames):
 
     epoch: int = Field(alias="Epoch", ge=0, lt=2**31)
     bundle: Digest = Field(alias="Bundle")
+    stream: bool = Field(False, alias="Stream", description="Return a ticket instead of chunks. Since 0.5.")
 
 
 class ResultsRequest(OfAllocation):
@@ -112,6 +114,9 @@ class ResultsRequest(OfAllocation):
 
     offset: int = Field(0, alias="Offset", ge=0, le=SIZE_MAX)
     size: int = Field(alias="Bytes", ge=0, le=BUNDLE_CHUNK_BYTES, description="0: only say what there is.")
+    stream: bool = Field(
+        False, alias="Stream", description="Also return a ticket for all from `Offset` on. Since 0.5."
+    )
 
 
 class ResultsResponse(Message):
@@ -127,3 +132,4 @@ class ResultsResponse(Message):
     )
     left_out: list[str] = Field([], alias="LeftOut", description="The missing files, in sentences.")
     awaited: bool = Field(False, alias="Awaited", description="The site does not have it yet: ask later.")
+    ticket: str | None = Field(None, alias="Ticket", description="Opens `/ws/site/download/` for a minute.")

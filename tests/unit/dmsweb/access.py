@@ -313,7 +313,7 @@ TEAM_D: POST:deployments/<str:pk>/shutdown/ POST:deployments/<str:pk>/start/
 SOCKETS = _lines("""
 V: ws/live/ ws/exec/<str:ticket>/ ws/port/<str:ticket>/
 TEAM_V: ws/logs/<path:allocation>/
-NOBODY: (other) ws/site/exec/<str:ticket>/ ws/site/port/
+NOBODY: (other) ws/site/exec/<str:ticket>/ ws/site/port/ ws/site/download/
 """)
 # Who reaches another person's deployment, volume, image or address through a behavior or a route (`test_share_matrix`).
 SHARED = _lines(r"""

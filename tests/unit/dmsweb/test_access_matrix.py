@@ -357,6 +357,7 @@ def test_every_socket_is_opened_or_refused_as_the_roles_say(scene: Scene) -> Non
         "ws/live/": "/ws/live/",
         "ws/exec/<str:ticket>/": "/ws/exec/nothing/",
         "ws/port/<str:ticket>/": "/ws/port/nothing/",
+        "ws/site/download/": "/ws/site/download/",
         "ws/site/port/": "/ws/site/port/",
         "ws/site/exec/<str:ticket>/": "/ws/site/exec/nothing/",
         "ws/logs/<path:allocation>/": f"/ws/logs/{scene.deployment.pk}_here.hello/",

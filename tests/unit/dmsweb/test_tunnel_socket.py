@@ -24,7 +24,7 @@ async def test_a_tunnel_reaches_no_page_and_nothing_without_a_ticket() -> None:
         async with httpx.AsyncClient(transport=httpx.AsyncHTTPTransport(uds=path)) as http:
             for page in ("/", "/livez", "/api/v1/nodes/"):
                 assert (await http.get(f"http://localhost{page}")).status_code == 404
-        for route in ("/ws/live/", "/ws/site/port/", "/ws/site/exec/guessed/"):
+        for route in ("/ws/live/", "/ws/site/port/", "/ws/site/download/", "/ws/site/exec/guessed/"):
             with pytest.raises(InvalidStatus, match="403"):
                 await unix_connect(path, f"ws://localhost{route}")
     assert sockets() == []

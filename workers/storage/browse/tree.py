@@ -110,6 +110,17 @@ def classify_file_mode(mode: int) -> str:
     return next((name for test, name in KINDS if test(mode)), "other")
 
 
+def sync_file_system(folder: int) -> bool:
+    """Bring the file system of an open folder to its disk, and return whether that worked."""
+    try:
+        import ctypes
+
+        return bool(ctypes.CDLL(None).syncfs(folder) == 0)
+    except (ImportError, AttributeError):  # an interpreter may lack ctypes, and only Linux has this call
+        os.sync()
+        return True
+
+
 class Tree:
     """The files below an open folder. `closed` has the numbers of the devices that it does not enter.
 

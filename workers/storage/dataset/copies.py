@@ -29,11 +29,12 @@ def prepare_dataset_store(allocation: Allocation, digest: str) -> DatasetStore:
         return require_original_store(digest)
     record_dataset_copies([local_node()], digest, timezone.now(), site)
     # By this folder, `clean_dataset_copies` also finds a fetch that was stopped half way.
-    (store := _get_copy_store(site)).get_bundle_folder(digest).mkdir(mode=0o700, parents=True, exist_ok=True)
+    (store := get_copy_store(site)).get_bundle_folder(digest).mkdir(mode=0o700, parents=True, exist_ok=True)
     return store
 
 
-def _get_copy_store(site: str) -> DatasetStore:
+def get_copy_store(site: str) -> DatasetStore:
+    """Return the store of this machine's copies for a site; an empty DID means this site."""
     return DatasetStore.for_copies(site or host_node().identity.did)
 
 
@@ -50,7 +51,7 @@ def clean_dataset_copies(node: Node) -> None:
     unused.filter(used_at__lt=timezone.now() - timedelta(seconds=NUMBERS.files_kept_s)).delete()
     if (oldest := unused.order_by("used_at").first()) and compute_disk_shortfall(node) > 0:
         oldest.delete()  # one at a time: the next look knows how much that has freed
-    kept = {(_get_copy_store(site).root, digest) for site, digest in rows.values_list("site", "digest")}
+    kept = {(get_copy_store(site).root, digest) for site, digest in rows.values_list("site", "digest")}
     for store, digests in present:
         obsolete = [
             digest for digest in digests if digest not in mounted and (store.root, digest) not in kept

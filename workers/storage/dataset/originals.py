@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import time
 from collections.abc import Iterator
@@ -114,7 +113,7 @@ def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> N
     bundle = builder.finish()
     store.ensure_tree(bundle.digest)
     store.drop_unpacked_chunks(bundle.digest)  # an earlier version may have had this tree already
-    os.sync()  # people delete the volume next
+    store.flush_bundle(bundle.digest)  # people delete the volume next
     more = len(builder.left_out) - OMISSIONS_SHOWN_MAX
     note = "; ".join([*builder.left_out[:OMISSIONS_SHOWN_MAX], *([f"{more:,} more"] if more > 0 else [])])
     update_publishing_version(

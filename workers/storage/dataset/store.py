@@ -11,8 +11,11 @@ from __future__ import annotations
 import os
 import shutil
 import sqlite3
+import threading
 import uuid
+import weakref
 from contextlib import closing, suppress
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
@@ -23,15 +26,48 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import DatasetVersion
 from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME, compute_chunk_digest
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, decode_file_name
-from workers.storage.files.store import INDEX, TREE, BundleStore
+from node.volume.person_keys import derive_keeper_folder
+from workers.storage.browse.flush import flush_folder
+from workers.storage.files.store import INDEX, BundleStore
 from workers.storage.files.trees import ensure_bundle_tree
 from workers.storage.volume.folders import get_owner_folder
 
 PLACES: Final = "places"
 
 
+class TreeIndex:
+    """Reads chunks from the tree of one version, with one connection to its `places`. Threads may share it."""
+
+    def __init__(self, tree: Path) -> None:
+        self._tree, self._lock = tree, threading.Lock()
+
+    @cached_property
+    def _database(self) -> sqlite3.Connection:
+        address = f"{self._tree.with_name(PLACES).as_uri()}?immutable=1"
+        database = sqlite3.connect(address, uri=True, check_same_thread=False)
+        weakref.finalize(self, database.close)
+        return database
+
+    def read_chunk(self, digest: str) -> bytes | None:
+        """Return a chunk; None if the tree lacks it, is damaged there, or is gone."""
+        with suppress(OSError, sqlite3.Error):
+            with self._lock:
+                rows = self._database.execute(
+                    "SELECT path, at FROM place WHERE chunk = ?", (digest,)
+                ).fetchall()
+            for path, at in rows:
+                with (self._tree / decode_file_name(path)).open("rb", buffering=0) as file:
+                    data = os.pread(file.fileno(), BUNDLE_CHUNK_BYTES, at)
+                if compute_chunk_digest(data) == digest:
+                    return data
+        return None
+
+
 class DatasetStore(BundleStore):
     """The datasets in one folder."""
+
+    # The tree that had the last chunk most likely has the next one, too.
+    _last_index: TreeIndex | None = None
 
     @classmethod
     def for_originals(cls, owner_did: str, home: Path | None = None) -> DatasetStore:
@@ -74,19 +110,30 @@ class DatasetStore(BundleStore):
 
     def _read_local(self, digest: str) -> bytes | None:
         """Return a chunk, from its own file or from a tree."""
-        if (own := super()._read_local(digest)) is not None:
-            return own
-        for places in self.root.glob(f"bundles/*/{PLACES}"):
-            with (
-                suppress(OSError, sqlite3.Error),
-                closing(sqlite3.connect(f"{places.as_uri()}?immutable=1", uri=True)) as database,
-            ):
-                for path, at in database.execute("SELECT path, at FROM place WHERE chunk = ?", (digest,)):
-                    with (places.with_name(TREE) / decode_file_name(path)).open("rb") as file:
-                        data = os.pread(file.fileno(), BUNDLE_CHUNK_BYTES, at)
-                    if compute_chunk_digest(data) == digest:
-                        return data
+        if self._last_index and (data := self._last_index.read_chunk(digest)) is not None:
+            return data
+        if (data := super()._read_local(digest)) is not None:
+            return data
+        for index in map(TreeIndex, self.list_trees()):
+            if (data := index.read_chunk(digest)) is not None:
+                self._last_index = index
+                return data
         return None
+
+    def flush_bundle(self, digest: str) -> None:
+        """Bring the tree of a bundle and its list to the disk."""
+        chunks = map(self._get_chunk_path, (digest, *self.read_bundle(digest).list))
+        flush_folder(self.get_bundle_folder(digest), chunks)
+
+    def record_mount(self, digest: str, owner_key: str) -> None:
+        """Note that a person has had the right to read a version."""
+        (self.get_bundle_folder(digest) / _format_mount_marker(owner_key)).touch()
+
+    def list_trees_mounted_by(self, owner_key: str) -> list[Path]:
+        """Return the trees of the versions that a person has mounted, the last used first."""
+        return [
+            tree for tree in self.list_trees() if tree.with_name(_format_mount_marker(owner_key)).exists()
+        ]
 
     def drop(self, digest: str) -> None:
         """Delete a bundle."""
@@ -96,6 +143,10 @@ class DatasetStore(BundleStore):
 
     def _record_size(self, size: int, *, anew: bool = False) -> None:
         """Count nothing: the quota and the disk limit these files."""
+
+
+def _format_mount_marker(owner_key: str) -> str:
+    return f"mounted-by-{derive_keeper_folder(owner_key)}"
 
 
 def require_original_store(digest: str) -> DatasetStore:

@@ -36,5 +36,7 @@ def stream_bundle_chunks(
             data = read()
         else:
             with FETCH_LOCK:
-                data = fetch_bundle_and_run(store, digest, source, read, stopped=stopped)
+                data = fetch_bundle_and_run(
+                    store, digest, source, read, stopped=stopped, allocation=allocation
+                )
         yield data

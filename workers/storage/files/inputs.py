@@ -8,8 +8,7 @@ An older volume gets them by a merge.
 from __future__ import annotations
 
 import hashlib
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -17,12 +16,9 @@ from typing import TypeVar
 
 from django.conf import settings
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.spec.ensemble.fields.volumes import iter_required_folders
-from deployments.spec.formats.bundle import batch_chunk_digests, iter_chunk_sizes
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from node.workers.locks import hold_file_lock_if_free
 from node.workers.rules import is_on_worker_node
 from node.workers.stopping import sleep_unless_stopping
@@ -32,25 +28,21 @@ from workers.storage.dataset.copies import prepare_dataset_store
 from workers.storage.files.checkpoints import list_checkpoint_copies
 from workers.storage.files.context import BundleBuildContext
 from workers.storage.files.downloads import ensure_downloaded
+from workers.storage.files.fetcher import BundleFetcher
 from workers.storage.files.sources import ChunkSource, HostSource, OrchestratorSource
 from workers.storage.files.store import BundleStore, MissingChunkError
 from workers.storage.files.trees import (
     ensure_bundle_tree,
-    read_chunks_from_tree,
     stream_bundle_archive,
     stream_seed_archive,
 )
 from workers.storage.files.volume_bundles import merge_instance_bundle, needs_bundle_merge
 from workers.storage.files.volume_merge import ensure_volume_folder
-from workers.storage.groups import split_into_groups
 from workers.storage.volume.first_user import add_volume_claims
 
-MIB = 1 << 20
-PAUSE_S = 1.0
 LOCK_RETRY_S = 0.1
 # Damaged chunks are found one by one.
 DAMAGED_MAX = 100
-TREES_MAX = 8
 Result = TypeVar("Result")
 
 
@@ -82,7 +74,7 @@ def _add_bundles(request: ExecutionRequest, allocation: Allocation) -> Execution
     if build := request.workload.build:
         digest = build.context
         # Only an image that does not exist yet needs its folder.
-        fetch = partial(_fetch_for_start, request, store, digest, source, partial(store.verify, digest))
+        fetch = partial(_fetch_for_start, request, allocation, store, digest, partial(store.verify, digest))
         folder = BundleBuildContext(
             store,
             digest,
@@ -100,21 +92,21 @@ def _add_bundles(request: ExecutionRequest, allocation: Allocation) -> Execution
         volume = volumes.get(place)
         if volume is None and file.read_only:
             tree = _fetch_for_start(
-                request, store, digest, source, partial(ensure_bundle_tree, store, digest)
+                request, allocation, store, digest, partial(ensure_bundle_tree, store, digest)
             )
             mounts.append(Mount(tree, place, read_only=True))
             if source is not None and digest not in copied:
                 store.drop_chunks(digest)
         elif volume is None:
-            _fetch_for_start(request, store, digest, source, partial(store.verify, digest))
+            _fetch_for_start(request, allocation, store, digest, partial(store.verify, digest))
             # The command must be able to write to the folder in which it works.
             own = place == request.workload.working_directory
             copies.append((place, partial(stream_bundle_archive, store, digest, place, own=own)))
         elif volume.new:
-            _fetch_for_start(request, store, digest, source, partial(store.verify, digest))
+            _fetch_for_start(request, allocation, store, digest, partial(store.verify, digest))
             beginnings.append((volume.source, partial(stream_seed_archive, store, digest, volume.source)))
         elif needs_bundle_merge(allocation, volume.source, digest):
-            _fetch_for_start(request, store, digest, source, partial(store.verify, digest))
+            _fetch_for_start(request, allocation, store, digest, partial(store.verify, digest))
             merges.append(partial(merge_instance_bundle, allocation, volume.source, store, request.cancelled))
     return replace(
         request,
@@ -127,7 +119,7 @@ def _add_bundles(request: ExecutionRequest, allocation: Allocation) -> Execution
 
 def _add_checkpoint(request: ExecutionRequest, allocation: Allocation, digest: str) -> ExecutionRequest:
     store = BundleStore.for_owner(settings.DMS_HOME.root, allocation.storage_owner_key)
-    _fetch_for_start(request, store, digest, find_chunk_source(allocation), partial(store.verify, digest))
+    _fetch_for_start(request, allocation, store, digest, partial(store.verify, digest))
     # They come after the uploaded folder, whose files of the same names are older.
     copies = list_checkpoint_copies(request, store, digest, allocation.parsed_spec.results)
     return replace(request, copies=(*request.copies, *copies))
@@ -142,7 +134,11 @@ def _add_datasets(request: ExecutionRequest, allocation: Allocation) -> Executio
             raise ExecutorError(Cause.START_FAILED, f"{file.dataset}: {refusal.detail_with_hint}") from None
         labelled = replace(request, progress=partial(_report_dataset_progress, request, file.dataset))
         labelled.progress("preparing")
-        tree = _fetch_for_start(labelled, store, file.digest, source, partial(store.ensure_tree, file.digest))
+        tree = _fetch_for_start(
+            labelled, allocation, store, file.digest, partial(store.ensure_tree, file.digest)
+        )
+        if source is not None:
+            store.record_mount(file.digest, allocation.storage_owner_key)
         mounts.append(Mount(tree, file.path, read_only=True))
     return replace(request, mounts=tuple(mounts))
 
@@ -181,14 +177,21 @@ def find_chunk_source(allocation: Allocation) -> ChunkSource | None:
 
 def _fetch_for_start(
     request: ExecutionRequest,
+    allocation: Allocation,
     store: BundleStore,
     digest: str,
-    source: ChunkSource | None,
     use: Callable[[], Result],
 ) -> Result:
+    source = find_chunk_source(allocation)
     try:
         return fetch_bundle_and_run(
-            store, digest, source, use, report=request.progress, stopped=request.cancelled
+            store,
+            digest,
+            source,
+            use,
+            report=request.progress,
+            stopped=request.cancelled,
+            allocation=allocation,
         )
     except Refusal as refusal:
         raise ExecutorError(
@@ -204,10 +207,11 @@ def fetch_bundle_and_run(
     *,
     report: Callable[[str], None] = lambda text: None,
     stopped: Callable[[], bool] = lambda: False,
+    allocation: Allocation | None = None,
 ) -> Result:
     """Return the result of `use`, which needs a complete bundle. Get the chunks that it finds missing or damaged.
 
-    Raise Refusal if that is impossible.
+    What the owner of `allocation` has on this machine does not travel. Raise Refusal if that is impossible.
     """
     for _ in range(DAMAGED_MAX):
         try:
@@ -219,7 +223,7 @@ def fetch_bundle_and_run(
                 raise
             with _lock_fetch(store, digest, report, stopped) as waited:
                 if not waited:
-                    _fetch_bundle(store, digest, source, report, stopped)
+                    BundleFetcher(store, digest, source, report, stopped).fetch_missing(allocation)
                     # The tree of another version may have taken shared chunks. The next round finds them there.
                     with suppress(MissingChunkError):
                         store.commit_bundle(digest)
@@ -247,67 +251,3 @@ def _lock_fetch(
             report("waiting for its files, which another start fetches")
         waited = True
         sleep_unless_stopping(LOCK_RETRY_S)
-
-
-def _fetch_bundle(
-    store: BundleStore,
-    digest: str,
-    source: ChunkSource,
-    report: Callable[[str], None],
-    stopped: Callable[[], bool],
-) -> None:
-    """Get all missing chunks: first the bundle, then its list, then the files."""
-    fetch_chunks, at_once = partial(_fetch_chunks, store, digest, source, stopped), NUMBERS.files_asks_at_once
-    fetch_chunks([[digest]])
-    bundle = store.read_bundle(digest)
-    for groups in split_into_groups(
-        batch_chunk_digests((chunk, BUNDLE_CHUNK_BYTES) for chunk in bundle.list), at_once
-    ):
-        fetch_chunks(groups)
-    # A node keeps only the tree of a mounted bundle. Its next version has mostly the same chunks.
-    for tree in store.list_trees()[:TREES_MAX]:
-        lacking = set(
-            store.list_missing_chunks(chunk for chunk, _ in iter_chunk_sizes(store.read_entries(digest)))
-        )
-        for data in read_chunks_from_tree(tree, store.read_entries(digest), lacking.__contains__):
-            store.add(data, lacking)
-    seen_bytes = 0
-
-    def list_missing_chunks() -> Iterator[tuple[str, int]]:
-        nonlocal seen_bytes
-        for chunk, size in iter_chunk_sizes(store.read_entries(digest)):
-            seen_bytes += size
-            if store.list_missing_chunks([chunk]):
-                yield chunk, size
-
-    for groups in split_into_groups(batch_chunk_digests(list_missing_chunks()), at_once):
-        report(f"fetching files: {seen_bytes // MIB} of {bundle.size // MIB} MiB")
-        fetch_chunks(groups)
-
-
-def _fetch_chunks(
-    store: BundleStore,
-    digest: str,
-    source: ChunkSource,
-    stopped: Callable[[], bool],
-    groups: Sequence[Sequence[str]],
-) -> None:
-    """Get these chunks. A source that does not answer is asked again for a while."""
-    deadline = time.monotonic() + NUMBERS.files_lost_s
-    while left := [missing for group in groups if (missing := store.list_missing_chunks(group))]:
-        if stopped():
-            raise Refusal("stopped", "it was stopped before they had arrived")
-        refused: Refusal | None = None
-        names = {chunk for group in left for chunk in group}
-        received = 0
-        try:
-            for data in source.fetch(digest, left):
-                received += bool(store.add(data, names))
-        except Refusal as refusal:
-            refused = refusal
-        if received:
-            deadline = time.monotonic() + NUMBERS.files_lost_s
-        elif time.monotonic() > deadline or (refused is not None and refused.status in (403, 404, 409)):
-            raise refused or Refusal("files_missing", f"{source.name} does not have all of them")
-        else:
-            sleep_unless_stopping(PAUSE_S)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Protocol
 
 from capabilities.config.numbers import NUMBERS
@@ -13,7 +13,9 @@ from deployments.rules.paths import build_ensemble_path
 from node.hosts.selectors import get_leader_node
 from node.models import Peer
 from node.peers.services.sending import PeerRequest, ask_many
+from workers.storage.groups import split_into_groups
 from workers.streams.node import read_node_stream
+from workers.streams.site_download import STREAM_SINCE, read_download, request_download_ticket
 from workers.streams.stream_requests import Chunks
 
 
@@ -23,29 +25,42 @@ class ChunkSource(Protocol):
     name: str
 
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
-        """Yield the chunks in `groups`, in any order and perhaps not all. Raise Refusal if there are none."""
+        """Yield the chunks in `groups`, in any order and perhaps not all. Raise Refusal if no more come.
+
+        Each group fits into a message, and all have at most CHUNKS_PER_REQUEST_MAX chunks together.
+        """
 
 
 class OrchestratorSource:
-    """Asks the site that orchestrates the deployment, with several messages at a time."""
+    """Asks the site that orchestrates the deployment: for a stream, or with several messages at a time."""
 
     def __init__(self, allocation: Allocation) -> None:
-        site = allocation.deployment.site
-        self.name = f"the site {site[:24]}"
-        self._peer = Peer.objects.filter(did=site).first()
+        self._site, self._deployment_id = allocation.deployment.site, allocation.deployment_id
+        self.name = f"the site {self._site[:24]}"
         self._behavior = f"{build_ensemble_path(allocation.deployment_id)}/files"
-        self._epoch = Job.objects.values_list("epoch", flat=True).get(pk=allocation.deployment_id)
 
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
         """Yield the chunks that the site sends; raise its refusal if it sends none."""
-        if self._peer is None:
+        peer = Peer.objects.filter(did=self._site).first()
+        epoch = Job.objects.filter(pk=self._deployment_id).values_list("epoch", flat=True).first()
+        if peer is None or epoch is None:
             raise Refusal("not_found", f"{self.name} is no longer known")
-        requests = [
-            PeerRequest(
-                self._peer, self._behavior, {"Epoch": self._epoch, "Bundle": digest, "Parts": list(group)}
-            )
-            for group in groups
-        ]
+        request = {"Epoch": epoch, "Bundle": digest}
+        messages = (
+            data
+            for batch in split_into_groups(groups, NUMBERS.files_asks_at_once)
+            for data in self._fetch_in_messages(peer, request, batch)
+        )
+        # One group fits into the message that would bring the ticket.
+        if len(groups) == 1 or not peer.has_min_release(STREAM_SINCE):
+            return messages
+        response = request_download_ticket(peer, self._behavior, {**request, "Parts": []})
+        return read_download(response, [chunk for group in groups for chunk in group], fallback=messages)
+
+    def _fetch_in_messages(
+        self, peer: Peer, request: Mapping[str, object], groups: Sequence[Sequence[str]]
+    ) -> Iterator[bytes]:
+        requests = [PeerRequest(peer, self._behavior, {**request, "Parts": list(group)}) for group in groups]
         refused: Refusal | None = None
         received = False
         for _, response in ask_many(requests, timeout_s=NUMBERS.files_answer_s):
@@ -68,6 +83,7 @@ class HostSource:
         self._allocation = allocation.pk
 
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
-        """Yield the chunks that the host node sends."""
-        chunks = tuple(chunk for group in groups for chunk in group)
-        return read_node_stream(get_leader_node(), Chunks(self._allocation, digest, chunks))
+        """Yield the chunks that the host node sends. They wait in Redis, so each request is small."""
+        for batch in split_into_groups(groups, NUMBERS.files_asks_at_once):
+            chunks = tuple(chunk for group in batch for chunk in group)
+            yield from read_node_stream(get_leader_node(), Chunks(self._allocation, digest, chunks))

@@ -44,6 +44,8 @@ from workers.storage.volume.folders import get_owner_folder
 
 INDEX, TREE = "index", "tree"
 DIGEST_BYTES = 32
+# Each write checks the owner's limit, for which it lists the stores of the machine.
+WRITE_BATCH_BYTES = 4 << 20
 Index = mmap.mmap | bytes
 
 
@@ -115,13 +117,27 @@ class BundleStore:
         stored_sizes = stored.load_chunk_sizes(missing) if missing and (stored := self.site_storage) else {}
         return [digest for digest in missing if digest not in stored_sizes]
 
-    def add(self, data: bytes, wanted: Collection[str] | None = None) -> str:
-        """Store a chunk and return its digest. With `wanted`, other chunks are dropped, and the result is empty."""
+    def add(self, data: bytes) -> str:
+        """Store a chunk and return its digest."""
         digest = compute_chunk_digest(data)
-        if wanted is not None and digest not in wanted:
-            return ""
         self._write_chunks({digest: data})
         return digest
+
+    def add_missing(self, candidates: Iterable[bytes], missing: set[str]) -> None:
+        """Store the candidates whose digests are in `missing`, and remove those. A break loses none that came."""
+        batch: dict[str, bytes] = {}
+        batch_bytes = 0
+        try:
+            for data in candidates:
+                if (digest := compute_chunk_digest(data)) in missing:
+                    missing.remove(digest)
+                    batch[digest] = data
+                    batch_bytes += len(data)
+                if batch_bytes >= WRITE_BATCH_BYTES:
+                    full_batch, batch, batch_bytes = batch, {}, 0
+                    self._write_chunks(full_batch)
+        finally:
+            self._write_chunks(batch)
 
     def add_all(self, chunks: Sequence[bytes]) -> list[str]:
         """Store chunks and return their digests. If the owner has no room for all, none is stored."""

@@ -8,14 +8,12 @@ import shutil
 import tarfile
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 
 from deployments.spec.formats.archives import coalesce_chunks, set_entry_mtime
 from deployments.spec.formats.entries import (
-    BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,
     LINK,
@@ -136,31 +134,6 @@ def stream_seed_archive(
     """Yield the archive for a new volume, and note which bundle the volume has."""
     yield from stream_bundle_archive(store, digest, VOLUME_SEED_PATH, inside)
     record_volume_seed(volume, store, digest, inside.user)
-
-
-def read_chunks_from_tree(
-    tree: Path, entries: Iterable[BundleEntry], wanted: Callable[[str], bool]
-) -> Iterator[bytes]:
-    """Yield guesses at the `wanted` chunks of these entries, from the same paths in the tree of another bundle."""
-    shared, data = "", bytearray()
-    for entry in entries:
-        if entry.within is None:
-            if any(map(wanted, entry.chunks)):
-                yield from _read_file_chunks(tree, entry)
-        elif wanted(entry.within[0]):
-            if entry.within[0] != shared:
-                yield bytes(data)
-                shared, data = entry.within[0], bytearray()
-            data[entry.within[1] :] = b"".join(_read_file_chunks(tree, entry))
-    yield bytes(data)
-
-
-def _read_file_chunks(tree: Path, entry: BundleEntry) -> Iterator[bytes]:
-    path = tree / decode_file_name(entry.path) if tree.is_dir() else tree
-    with suppress(OSError):
-        if path.stat().st_size == entry.size:
-            with path.open("rb") as file:
-                yield from iter(partial(file.read, BUNDLE_CHUNK_BYTES), b"")
 
 
 def _set_mtime(path: Path, entry: BundleEntry) -> None:

@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from workers.storage.browse.space import Space, open_space
-from workers.storage.browse.tree import FOLDER, NS, FileOperationError, Tree
+from workers.storage.browse.tree import FOLDER, NS, FileOperationError, Tree, sync_file_system
 from workers.storage.transfer.content import (
     compute_block_checksums,
     compute_checksums_length,
@@ -139,7 +139,7 @@ class VolumeHandler:
         """Bring the file system to its disk. A child does it, because that may take long."""
         if not (child := os.fork()):
             try:
-                os._exit(_sync(self._root))
+                os._exit(0 if sync_file_system(self._root) else 1)
             finally:
                 os._exit(1)
         while not (ended := os.waitpid(child, os.WNOHANG))[0]:
@@ -174,15 +174,6 @@ class VolumeHandler:
 def _encode_state(entry: VolumeEntry) -> bytes:
     """Return all of an entry but `settled` and `spans`."""
     return ascii(entry[:-2]).encode()
-
-
-def _sync(folder: int) -> int:
-    try:
-        import ctypes  # an interpreter may lack it
-    except ImportError:
-        os.sync()
-        return 0
-    return int(ctypes.CDLL(None).syncfs(folder) != 0)
 
 
 def _require_small_request(pieces: list[list[Any]]) -> None:

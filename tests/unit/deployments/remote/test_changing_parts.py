@@ -29,6 +29,7 @@ from deployments.rules import states
 from deployments.rules.paths import build_ensemble_path
 from deployments.services.stop import request_deployment_stop
 from deployments.storage.files import behaviors as files
+from deployments.storage.files import site_downloads
 from deployments.storage.files.messages import JobPartsRequest
 from deployments.storage.secret.messages import AllocationSecretsRequest
 from node.actors.registry import Call
@@ -414,7 +415,7 @@ def test_files_go_to_an_instance_that_stands_by_but_not_to_one_that_has_ended(
 ) -> None:
     digest = "ab" * 32
     store = SimpleNamespace(is_chunk_in_bundle=lambda bundle, chunk: True, read=lambda chunk: b"data")
-    monkeypatch.setattr(files, "locate_bundle_store", lambda owner, bundle: store)
+    monkeypatch.setattr(site_downloads, "locate_bundle_store", lambda owner, bundle: store)
     spec = {"execution": {"params": {"files": [{"bundle": digest}]}}}
     Allocation.objects.filter(name="one").update(
         spec=spec, current=False, desired="standby", status="pending"

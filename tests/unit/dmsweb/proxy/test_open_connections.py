@@ -66,7 +66,7 @@ SERVED_BY = {
     "service stream": "dmsweb/proxy/middleware.py",
     "service socket": "dmsweb/proxy/middleware.py",
 }
-OF_SITES = {"ws/site/exec/<str:ticket>/", "ws/site/port/"}
+OF_SITES = {"ws/site/exec/<str:ticket>/", "ws/site/port/", "ws/site/download/"}
 ALL = set(SERVED_BY)
 BY_LOGIN = {"service stream", "service socket", "array results", "costs"}
 # An array has a team, and no shares.

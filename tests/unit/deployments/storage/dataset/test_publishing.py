@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from types import SimpleNamespace
 
 import pytest
@@ -14,6 +15,7 @@ from node.models import Volume
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.change.conftest import scene, service
 from workers.executors.docker.rules.container import pack_inline_files
+from workers.storage.browse import flush
 from workers.storage.dataset import originals
 from workers.storage.dataset.store import DatasetStore
 
@@ -32,7 +34,6 @@ def volume(scene):
 def publish(scene, volume, monkeypatch):
     terminal = SimpleNamespace(close=lambda: None, close_input=lambda: None)
     monkeypatch.setattr(originals.AllocationTerminals, "open_volume", lambda *_: terminal)
-    monkeypatch.setattr(originals.os, "sync", lambda: None)
     archive = pack_inline_files([FileSpec(path="/file", content=CONTENT)])
 
     def published(meanwhile=lambda: None):
@@ -73,3 +74,16 @@ def test_a_sync_into_the_volume_fails_it(scene, volume, publish, files, state):
         ExecSession.objects.create(volume=volume, owner=scene.alice, files=files, **times)
 
     assert (publish(syncs).state, publish().state) == (state, "ready")
+
+
+def test_small_version_flushes_its_own_files_and_a_large_one_its_file_system(scene, publish, monkeypatch):
+    flushed, file_systems = set(), []
+    monkeypatch.setattr(os, "fsync", lambda handle: flushed.add(os.fstat(handle).st_ino))
+    monkeypatch.setattr(flush, "sync_file_system", lambda handle: file_systems.append(handle) or True)
+    publish()
+    files = [path for path in DatasetStore.for_originals(scene.alice.did).root.rglob("*") if path.is_file()]
+    assert flushed >= {path.stat().st_ino for file in files for path in (file, file.parent)} != set()
+    assert not file_systems
+    monkeypatch.setattr(flush, "SEPARATE_FILES_MAX", 3)
+    publish()
+    assert len(file_systems) == 1

@@ -1,0 +1,134 @@
+"""A dataset and an upload on their way to another site, beside rsync over ssh. All is encrypted, on the loopback.
+
+Half of the bytes are one file, and the others are files of 64 KiB. Our time runs from the submission until the service
+that mounts them runs, so it includes the bids and the start of a container. The files are at the first site by then.
+`DMS_BENCH_TRANSFER_MIB` sets the size, and `DMS_BENCH_TRANSPORT=libp2p` replaces HTTPS.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import psutil
+
+from bench.result import Result
+from bench.site import BenchSite
+from bench.travel import warm_page_cache
+from bench.work import FLOOR, _sshd
+from dmsweb.cli.common.session import Session
+from dmsweb.client.files.upload import upload_path
+from dmsweb.home import Home
+
+BAR, GROWTH_MAX_MIB = 0.5, 64
+MIB, SMALL_BYTES = 1 << 20, 1 << 16
+SIZE_MIB = int(os.environ.get("DMS_BENCH_TRANSFER_MIB", "1024"))
+TRANSPORTS = {
+    "https": {"DMS_TLS": "self", "DMS_P2P": "off"},
+    "libp2p": {"DMS_P2P": "on", "DMS_P2P_MDNS": "off", "DMS_ADVERTISE": "none"},
+}
+
+
+def _write_files(folder: Path, size_mib: int) -> None:
+    """Fill a folder with new bytes under new names, so that the other site has nothing like them."""
+    (top := folder / folder.name).mkdir(parents=True)
+    with (top / "large").open("wb") as file:
+        file.writelines(os.urandom(MIB) for _ in range(size_mib // 2))
+    for number in range(size_mib // 2 * MIB // SMALL_BYTES):
+        (subfolder := top / str(number // 100)).mkdir(exist_ok=True)
+        (subfolder / str(number)).write_bytes(os.urandom(SMALL_BYTES))
+
+
+def _store_upload(site: BenchSite, folder: Path) -> dict[str, str]:
+    return {"bundle": upload_path(Session(home=Home(site.home)), folder, folder.name).digest}
+
+
+def _store_dataset(site: BenchSite, folder: Path) -> dict[str, str]:
+    site.cli("volume", "sync", str(folder), folder.name)
+    site.cli("volume", "publish", folder.name, "--lent-machines", "--wait")
+    site.cli("volume", "delete", folder.name)
+    return {"dataset": folder.name}
+
+
+def _start_clock() -> float:
+    os.sync()
+    warm_page_cache(2 * SIZE_MIB * MIB)
+    return time.monotonic()
+
+
+def _time_rsync(folder: Path) -> float:
+    config, copy = folder.with_name("config"), folder.with_name("copy")
+    command = ["rsync", "-a", "-e", f"ssh -F {config}", str(folder), f"{FLOOR}:{copy}"]
+    started_at = _start_clock()
+    subprocess.run(command, check=True, capture_output=True)
+    seconds = time.monotonic() - started_at
+    shutil.rmtree(copy)
+    return seconds
+
+
+def _time_start(site: BenchSite, lender: BenchSite, mount: dict[str, str]) -> tuple[float, float]:
+    """Return the seconds until a service with the mount runs, and the most MiB by which a process grew meanwhile."""
+    execution = {"type": "docker", "image": "dms.local/base:1", "cmd": ["sleep", "600"]}
+    reader = {
+        "type": "service",
+        "executor": "docker",
+        "resources": {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}},
+        "execution": {**execution, "files": [{"path": "/data", **mount}]},
+    }
+    records = [json.loads(member.cli("status", "--json")) for member in (site, lender)]
+    node = {"allocations": ["reader"], "peer": records[1]["peer_id"]}
+    ensemble = {"version": "V1", "allocations": {"reader": reader}, "nodes": {"there": node}}
+    processes = [
+        psutil.Process(entry["pid"]) for record in records for entry in record["processes"] if entry["pid"]
+    ]
+    memory_before = {process: process.memory_info().rss for process in processes}
+    session, growth = Session(home=Home(site.home)), 0
+    started_at = _start_clock()
+    key = session.call("/dms/node/deployment/new", {"Ensemble": json.dumps(ensemble)})["EnsembleID"]
+    try:
+        while (status := session.call("/dms/node/deployment/status", {"ID": key}))["Status"] != "Running":
+            if status["Status"] == "Failed":
+                raise RuntimeError(f"the reader has failed: {status}")
+            growth = max(growth, *(process.memory_info().rss - rss for process, rss in memory_before.items()))
+            time.sleep(0.25)
+        return time.monotonic() - started_at, growth / MIB
+    finally:
+        site.cli("delete", key, "--stop")
+
+
+def run() -> list[Result]:
+    """Measure each kind once, after a small upload that loads the code of both sites."""
+    os.environ.update(TRANSPORTS[os.environ.get("DMS_BENCH_TRANSPORT", "https")])
+    results = []
+    with (
+        tempfile.TemporaryDirectory(prefix="dms-bench-transfer-") as name,
+        BenchSite(Path(name, "home")) as site,
+        BenchSite(Path(name, "lender")) as lender,
+        _sshd(Path(name)) as ssh_config,
+    ):
+        Path(name, "config").write_text(ssh_config)
+        for member in (site, lender):
+            member.cli(
+                "onboard", "--cpu", "1", "--ram", "4GiB", "--disk", f"{4096 + 5 * SIZE_MIB}MiB", "--no-gpu"
+            )
+        site.cli("join", json.loads(lender.cli("invite", "--pool", "--json"))["Link"], "--yes")
+        _write_files(Path(name, "first"), 2)
+        _time_start(site, lender, _store_upload(site, Path(name, "first")))
+        for kind, store_files in (("upload", _store_upload), ("dataset", _store_dataset)):
+            _write_files(folder := Path(name, kind), SIZE_MIB)
+            mount = store_files(site, folder)
+            floor_s = _time_rsync(folder)
+            shutil.rmtree(folder)
+            ours_s, growth = _time_start(site, lender, mount)
+            print(f"{kind}: {ours_s:.1f} s, rsync: {floor_s:.1f} s", file=sys.stderr, flush=True)
+            results += [
+                Result.at_least(BAR, f"transfer-{kind}", SIZE_MIB / ours_s, SIZE_MIB / floor_s, "MiB/s"),
+                Result.within(GROWTH_MAX_MIB, f"transfer-{kind}-memory-growth", growth, 0, "MiB"),
+            ]
+    return results

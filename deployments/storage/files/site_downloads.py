@@ -1,0 +1,150 @@
+"""What another site may download: the chunks that its allocations need, and the results of its jobs.
+
+A signed message gets either a few bytes, or a ticket for a stream of many. A ticket gives no right of its own: the
+stream makes the checks of the message when it opens, and repeats them while it runs.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+from dataclasses import astuple, dataclass
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from django.core import signing
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal, not_found
+from deployments.access.sharing.checks import find_capability_refusal
+from deployments.access.worker_interfaces import FileStore
+from deployments.models import Allocation, Part
+from deployments.remote.services.jobs import get_job_instance
+from deployments.rules import states
+from deployments.rules.paths import build_allocation_path, build_ensemble_path
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.storage.dataset.services import require_shareable_original
+from deployments.storage.files.services import get_results_source, locate_bundle_store
+from node.models import Node
+from node.peers.exclusions import require_agreement_not_ended
+
+SALT: Final = "dms.download"
+TICKET_LIFETIME_S: Final = 60
+
+
+@dataclass(frozen=True, slots=True)
+class BundleDownload:
+    """The chunks of a bundle, for a site that runs a part of the ensemble."""
+
+    ensemble_id: str
+    epoch: int
+    digest: str
+
+    @property
+    def behavior(self) -> str:
+        return f"{build_ensemble_path(self.ensemble_id)}/files"
+
+    def require_source(self, site: Identity) -> tuple[FileStore, set[Node]]:
+        """Return the store, and the nodes that mount the bundle as a dataset. Raise Refusal without the right."""
+        parts = Part.objects.filter(deployment=self.ensemble_id, site=site.did, epoch=self.epoch)
+        if part := parts.select_related("deployment__owner").first():
+            allocations = Allocation.objects.filter(deployment=self.ensemble_id, node__site=site.did).exclude(
+                status__in=states.ALLOCATION_TERMINAL
+            )
+            all_params = allocations.values_list("spec__execution__params", flat=True)
+            is_upload = any(self.digest in Workload.from_params(params).bundles for params in all_params)
+            if is_upload or allocations.filter(checkpoint=self.digest).exists():
+                return locate_bundle_store(part.deployment.owner, self.digest), set()
+            nodes = {
+                allocation.node
+                for allocation in allocations.select_related("node")
+                if any(file.digest == self.digest for file in allocation.workload.datasets)
+            }
+            if nodes:
+                return require_shareable_original(part.deployment.owner, self.digest), nodes
+        raise not_found("file", self.digest[:16])
+
+    def read_chunks(self, store: FileStore, chunks: Iterable[str]) -> Iterator[bytes]:
+        """Yield these chunks. Raise Refusal at one of another bundle, whether the store has it or not."""
+        for chunk in chunks:
+            if not store.is_chunk_in_bundle(self.digest, chunk):
+                text = f"the chunk {chunk[:16]} does not belong to these files"
+                raise Refusal("not_found", text, status=404)
+            yield store.read(chunk)
+
+
+@dataclass(frozen=True, slots=True)
+class ResultsDownload:
+    """One version of the archive with an allocation's results from an offset on, for its orchestrator."""
+
+    ensemble_id: str
+    epoch: int
+    allocation_name: str
+    version: str
+    offset: int
+
+    @property
+    def behavior(self) -> str:
+        return build_allocation_path(self.ensemble_id, "results")
+
+    def require_source(self, site: Identity) -> Path:
+        """Return the archive. Raise Refusal if it is gone, or the site has no right."""
+        allocation = get_job_instance(site, self.ensemble_id, self.epoch, self.allocation_name)
+        if (archive := get_results_source().path(allocation)) is None:
+            raise build_results_changed_refusal()
+        return archive
+
+    def read_archive(self, archive: Path) -> Iterator[bytes]:
+        """Yield the bytes. Raise Refusal if the archive has another version by now."""
+        with archive.open("rb") as file:
+            if str(os.fstat(file.fileno()).st_mtime_ns) != self.version:
+                raise build_results_changed_refusal()
+            file.seek(self.offset)
+            yield from iter(partial(file.read, BUNDLE_CHUNK_BYTES), b"")
+
+
+Download = BundleDownload | ResultsDownload
+KINDS: Final[dict[str, type[Download]]] = {
+    "BundleDownload": BundleDownload,
+    "ResultsDownload": ResultsDownload,
+}
+
+
+def build_results_changed_refusal() -> Refusal:
+    """Return the refusal for an archive that was replaced or deleted during its download."""
+    return Refusal("results_changed", "the results changed on their way", status=409)
+
+
+def issue_download_ticket(site: Identity, download: Download) -> str:
+    """Return the signed text with which a site opens the stream. No row stores it."""
+    return signing.dumps([site.pk, type(download).__name__, astuple(download)], salt=SALT)
+
+
+def parse_download_ticket(ticket: str) -> tuple[Identity, Download]:
+    """Return who got a ticket, and for what. Raise Refusal unless this site has just signed it."""
+    try:
+        site_id, kind, fields = signing.loads(ticket, salt=SALT, max_age=TICKET_LIFETIME_S)
+    except (signing.BadSignature, ValueError):
+        raise Refusal("ticket_spent", "this ticket has expired, or is not of this site", status=403) from None
+    return Identity.objects.get(pk=site_id), KINDS[kind](*fields)
+
+
+def find_download_refusal(site: Identity, download: Download) -> Refusal | None:
+    """Return why a site may not begin or continue a download, or None."""
+    try:
+        require_agreement_not_ended(site.did)
+        download.require_source(site)
+    except Refusal as refusal:
+        return refusal
+    return find_capability_refusal(site, download.behavior)
+
+
+def stream_download(site: Identity, download: Download, chunks: Iterable[str]) -> Iterator[bytes]:
+    """Yield these chunks of a bundle, or the rest of an archive."""
+    if isinstance(download, BundleDownload):
+        store, _ = download.require_source(site)
+        yield from download.read_chunks(store, chunks)
+    else:
+        yield from download.read_archive(download.require_source(site))

@@ -1,0 +1,66 @@
+"""Uploads, results and datasets travel between two real sites as streams."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+import socket
+
+import pytest
+
+from tests.support.require import require
+from tests.support.site import running_site
+
+pytestmark = [pytest.mark.xdist_group("two_sites"), pytest.mark.timeout(600)]
+IMAGE = "dms.local/base:1"
+CONTENT = random.Random(5).randbytes(6 << 20)
+SETTINGS = {
+    "https": {"DMS_TLS": "self", "DMS_P2P": "off"},
+    "libp2p": {"DMS_P2P": "on", "DMS_P2P_MDNS": "off", "DMS_ADVERTISE": "none"},
+}
+
+
+@pytest.fixture(scope="module", params=SETTINGS)
+def sites(request):
+    """A site and its lender. With libp2p, the site announces only a port that takes no connection."""
+    require("docker")
+    environment = SETTINGS[request.param]
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        hidden = {"DMS_P2P_ANNOUNCE": f"/ip4/127.0.0.1/tcp/{closed.getsockname()[1]}"}
+        with (
+            running_site(environment | {"DMS_SITE_NAME": "lender"}) as lender,
+            running_site(environment | hidden) as site,
+        ):
+            for member in (site, lender):
+                member.cli("machines", "onboard")
+            site.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
+            yield site, lender
+
+
+def read_logs(site) -> str:
+    return "".join(log.read_text(errors="replace") for log in (site.home / "log").glob("*.log"))
+
+
+def count_streams(sites) -> list[int]:
+    logs = [read_logs(site) for site in sites]
+    assert not any("travel in messages" in log or "Traceback" in log for log in logs)
+    return [log.count("WebSocket /ws/site/download/") for log in logs]
+
+
+def test_files_travel_as_streams_and_a_published_volume_does_not_travel_back(sites, tmp_path):
+    site, _ = sites
+    (project := tmp_path / "project").mkdir()
+    (project / "input").write_bytes(CONTENT)
+
+    def run(script, *options):
+        return site.cli("run", "--yes", "--on", "lender", *options, IMAGE, "--", "sh", "-c", script).stdout
+
+    files = ("--upload", str(project), "--results", f"out:{tmp_path / 'out'}", "-v", "made:/made")
+    run("tail -c +2 input | tee out >/made/model", *files)
+    assert (tmp_path / "out").read_bytes() == CONTENT[1:]
+    assert count_streams(sites) == [1, 1]
+
+    site.cli("volume", "publish", "made", "--lent-machines", "--wait")
+    assert hashlib.md5(CONTENT[1:]).hexdigest() in run("md5sum /data/model", "--dataset", "made:/data")
+    assert count_streams(sites) == [1, 1]

@@ -1,0 +1,185 @@
+"""Chunks and results over a real WebSocket. This process plays both sites: its behaviors answer its own requests."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import threading
+from contextlib import closing
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+import uvicorn
+from channels.routing import URLRouter
+from django.db import connection
+from django.utils import timezone
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from capabilities.services import ensure_peer_identity
+from deployments.models import Allocation, Job
+from deployments.remote.services.grants import grant_ensemble_access, revoke_ensemble_access
+from deployments.storage.files import site_downloads
+from deployments.storage.files.services import get_upload_store
+from dmsweb.sockets import download
+from dmsweb.sockets.urls import peer_site_urlpatterns
+from node.actors.dispatch import get_behavior, run_and_audit_handler
+from node.actors.registry import Call
+from node.models import Peer
+from node.peers.services.peers import upsert_peer
+from tests.support.rows import spec_document
+from tests.support.services import wait_for
+from tests.unit.workers.remote.test_of_other_sites import here, row, there
+from tests.unit.workers.storage.test_file_store import filled
+from workers.remote.results import SiteResultsSource
+from workers.storage.files.inputs import fetch_bundle_and_run
+from workers.storage.files.sources import OrchestratorSource
+from workers.storage.files.store import BundleStore
+from workers.storage.files.trees import ensure_bundle_tree
+from workers.streams import site_download
+from workers.streams.log.storage import RESULTS, get_attempt_folder
+
+__all__ = ["here", "row", "there"]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+CONTENT = os.urandom(5 << 20)
+
+
+@pytest.fixture
+def link(here, there, row, tmp_path):
+    """An allocation at the other site mounts an upload of ten chunks."""
+    (tmp_path / "file").write_bytes(CONTENT)
+    origin = get_upload_store(row.owner)
+    digest = origin.commit_bundle(filled(origin, tmp_path / "file")).digest
+    execution = {"type": "docker", "params": {"files": [{"path": "/in", "bundle": digest}]}}
+    Allocation.objects.update(spec=spec_document(execution=execution))
+    Job.objects.create(deployment=row.deployment, site=there.did, epoch=3)
+    grant_ensemble_access(there.did, row.deployment_id)
+    row.deployment.site = there.did
+    call = Call(ensure_peer_identity(there.did), here.node, timezone.now(), source="peer")
+
+    def answer(envelope):
+        with closing(connection):
+            return run_and_audit_handler(get_behavior(envelope.behavior), call, envelope.payload()).wire()
+
+    there.answer = answer
+    server = uvicorn.Server(uvicorn.Config(URLRouter(peer_site_urlpatterns), lifespan="off", log_config=None))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        upsert_peer(
+            there.record(addresses=[f"http://127.0.0.1:{listener.getsockname()[1]}"]), Peer.Via.JOINED
+        )
+        Peer.objects.update(version="0.5.0")
+        thread = threading.Thread(target=server.run, args=([listener],))
+        thread.start()
+        yield SimpleNamespace(
+            digest=digest,
+            origin=origin,
+            chunks=next(origin.read_entries(digest)).chunks,
+            source=OrchestratorSource(row),
+            target=BundleStore(tmp_path / "target"),
+        )
+        wait_for(lambda: server.started, what="the server")
+        server.should_exit = True
+        thread.join()
+    assert download.DOWNLOADS.used == 0
+
+
+def fetch_file(link) -> bytes:
+    unpack = partial(ensure_bundle_tree, link.target, link.digest)
+    return fetch_bundle_and_run(link.target, link.digest, link.source, unpack).read_bytes()
+
+
+def count_requests(there) -> tuple[int, int]:
+    """Return how many messages have asked for a ticket, and how many for anything else."""
+    tickets = sum("Stream" in envelope.payload() for envelope in there.seen)
+    return tickets, len(there.seen) - tickets
+
+
+@pytest.mark.parametrize(("release", "requests"), [("0.5.0", (1, 2)), ("0.4.0", (0, 12))])
+def test_content_travels_in_one_stream_unless_the_site_is_older(link, there, release, requests):
+    Peer.objects.update(version=release)
+    assert fetch_file(link) == CONTENT
+    assert count_requests(there) == requests
+
+
+@pytest.mark.parametrize("obstacle", ["no route", "no slot", "expired ticket"])
+def test_messages_carry_the_content_if_the_socket_does_not_open(link, there, monkeypatch, obstacle):
+    if obstacle == "no route":
+        monkeypatch.setattr(site_download, "PATH", "/ws/not-passed/")
+    elif obstacle == "no slot":
+        monkeypatch.setitem(NUMBERS.__dict__, "downloads_at_once", 0)
+    else:
+        monkeypatch.setattr(site_downloads, "TICKET_LIFETIME_S", -1)
+    assert fetch_file(link) == CONTENT
+    assert count_requests(there) == (1, 12)
+
+
+def test_broken_stream_resumes_and_sends_no_chunk_twice(link, there, monkeypatch):
+    sent = []
+
+    def break_after_four(site, subject, chunks):
+        sent.extend(chunks[:4])
+        yield from site_downloads.stream_download(site, subject, chunks[:4])
+        raise ConnectionResetError
+
+    monkeypatch.setattr(download, "stream_download", break_after_four)
+    assert fetch_file(link) == CONTENT
+    assert (tuple(sent), count_requests(there)) == (link.chunks, (3, 2))
+
+
+def test_stream_gives_no_chunk_of_other_files(link):
+    private = link.origin.add(b"not for this job")
+    for chunk in (private, "0" * 64):
+        content = link.source.fetch(link.digest, [link.chunks[:2], [chunk]])
+        assert next(content) + next(content) == CONTENT[: 1 << 20]
+        with pytest.raises(Refusal, match="does not belong to these files"):
+            next(content)
+    with pytest.raises(Refusal, match="not found"):
+        link.source.fetch(private, [[private], [private]])
+
+
+@pytest.mark.parametrize("code", ["not_found", "not_authorized"])
+def test_running_stream_ends_with_its_allocation_or_its_grant(link, there, row, monkeypatch, code):
+    send = download.SiteDownloadConsumer.send
+
+    async def send_and_stall(self, **message):
+        await send(self, **message)
+        if "bytes_data" in message:
+            await asyncio.Event().wait()
+
+    monkeypatch.setattr(download.SiteDownloadConsumer, "send", send_and_stall)
+    content = link.source.fetch(link.digest, [[chunk] for chunk in link.chunks])
+    next(content)
+    if code == "not_found":
+        Allocation.objects.update(status="terminated")
+    else:
+        revoke_ensemble_access(there.did, row.deployment_id)
+    with pytest.raises(Refusal) as refused:
+        list(content)
+    assert refused.value.code == code
+
+
+def test_limit_of_the_owner_holds_for_a_stream(link, monkeypatch):
+    monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", len(CONTENT) - 1)
+    with pytest.raises(Refusal, match="your files on this site"):
+        fetch_file(link)
+    assert link.target.size < len(CONTENT)
+
+
+@pytest.mark.parametrize(("release", "requests"), [("0.5.0", (1, 1)), ("0.4.0", (0, 11))])
+def test_results_resume_at_an_offset_of_the_same_version(link, there, row, release, requests):
+    Peer.objects.update(version=release)
+    Allocation.objects.update(status="completed", spec=spec_document(results=["out"]))
+    archive = get_attempt_folder(row, 1) / RESULTS
+    archive.parent.mkdir(parents=True)
+    archive.write_bytes(CONTENT)
+    source = SiteResultsSource(row, there.did)
+    info = source.fetch_info()
+    assert b"".join(source.read(info, 777)) == CONTENT[777:]
+    assert count_requests(there) == requests
+
+    content = source.read(info, 0)
+    os.utime(archive, (1, 1))
+    with pytest.raises(Refusal, match="changed on their way"):
+        next(content)

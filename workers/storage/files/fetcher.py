@@ -1,0 +1,97 @@
+"""Gets the chunks of a bundle that a store lacks. Each one that has arrived stays, so a broken fetch resumes."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.models import Allocation
+from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX, batch_chunk_digests, iter_chunk_sizes
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from node.workers.stopping import sleep_unless_stopping
+from workers.storage.files.reuse import iter_local_candidates
+from workers.storage.files.sources import ChunkSource
+from workers.storage.files.store import BundleStore
+from workers.storage.groups import split_into_groups
+
+MIB: Final = 1 << 20
+PAUSE_S: Final = 1.0
+# Asking again does not help: no right, no such files, damaged files, or the owner's limit here.
+FINAL_STATUSES: Final = (403, 404, 409, 413)
+
+
+@dataclass(slots=True)
+class BundleFetcher:
+    """One fetch of a bundle. `report` gets its progress, and `stopped` says whether to give up."""
+
+    store: BundleStore
+    digest: str
+    source: ChunkSource
+    report: Callable[[str], None]
+    stopped: Callable[[], bool]
+    _total_bytes: int = 0
+    _present_bytes: int = 0
+    _reported_mib: int = -1
+
+    def fetch_missing(self, allocation: Allocation | None) -> None:
+        """Get the bundle, then its list, then the files. Raise Refusal if that is impossible."""
+        self._fetch_chunks({self.digest: BUNDLE_CHUNK_BYTES})
+        bundle = self.store.read_bundle(self.digest)
+        self._fetch_chunks(dict.fromkeys(bundle.list, BUNDLE_CHUNK_BYTES))
+        sizes = dict(iter_chunk_sizes(self.store.read_entries(self.digest)))
+        missing = set(self.store.list_missing_chunks(sizes))
+        candidates = iter_local_candidates(self.store, self.digest, missing, allocation)
+        self.store.add_missing(self._iter_until_stopped(candidates), missing)
+        sizes = {chunk: size for chunk, size in sizes.items() if chunk in missing}
+        self._total_bytes, self._present_bytes = bundle.size, bundle.size - sum(sizes.values())
+        self._report_progress()
+        self._fetch_chunks(sizes)
+
+    def _fetch_chunks(self, sizes: dict[str, int]) -> None:
+        for batch in split_into_groups(sizes.items(), CHUNKS_PER_REQUEST_MAX):
+            self._fetch_batch(dict(batch))
+
+    def _fetch_batch(self, sizes: dict[str, int]) -> None:
+        """Get these chunks. A source that does not answer is asked again for a while."""
+        deadline = time.monotonic() + NUMBERS.files_lost_s
+        missing = self.store.list_missing_chunks(sizes)
+        while requested := missing:
+            self._require_not_stopped()
+            groups = list(batch_chunk_digests((chunk, sizes[chunk]) for chunk in requested))
+            refused: Refusal | None = None
+            try:
+                self.store.add_missing(self._receive_chunks(groups), set(requested))
+            except Refusal as refusal:
+                refused = refusal
+            missing = self.store.list_missing_chunks(requested)
+            if len(missing) < len(requested):
+                deadline = time.monotonic() + NUMBERS.files_lost_s
+            elif time.monotonic() > deadline or (refused is not None and refused.status in FINAL_STATUSES):
+                raise refused or Refusal("files_missing", f"{self.source.name} does not have all of them")
+            else:
+                sleep_unless_stopping(PAUSE_S)
+
+    def _receive_chunks(self, groups: list[list[str]]) -> Iterator[bytes]:
+        for data in self._iter_until_stopped(self.source.fetch(self.digest, groups)):
+            yield data
+            self._present_bytes += len(data)
+            self._report_progress()
+
+    def _report_progress(self) -> None:
+        present_mib = min(self._present_bytes, self._total_bytes) // MIB
+        if self._total_bytes and present_mib != self._reported_mib:
+            self._reported_mib = present_mib
+            self.report(f"fetching files: {present_mib} of {self._total_bytes // MIB} MiB")
+
+    def _iter_until_stopped(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        for data in chunks:
+            self._require_not_stopped()
+            yield data
+
+    def _require_not_stopped(self) -> None:
+        if self.stopped():
+            raise Refusal("stopped", "it was stopped before they had arrived")
