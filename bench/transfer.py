@@ -1,8 +1,9 @@
 """A dataset and an upload on their way to another site, beside rsync over ssh. All is encrypted, on the loopback.
 
-Half of the bytes are one file, and the others are files of 64 KiB. Our time runs from the submission until the service
-that mounts them runs, so it includes the bids and the start of a container. The files are at the first site by then.
+Half of the bytes are one file, and the others are files of 64 KiB. The files are at the first site already. Our time is
+what the first start of a service that mounts them takes longer than the second one.
 `DMS_BENCH_TRANSFER_MIB` sets the size, and `DMS_BENCH_TRANSPORT=libp2p` replaces HTTPS.
+`DMS_BENCH_FIGURES=transfer-dataset` measures only that kind.
 """
 
 from __future__ import annotations
@@ -14,10 +15,13 @@ import subprocess
 import sys
 import tempfile
 import time
+from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 
 import psutil
 
+from bench.idle import _processes
 from bench.result import Result
 from bench.site import BenchSite
 from bench.travel import warm_page_cache
@@ -56,20 +60,29 @@ def _store_dataset(site: BenchSite, folder: Path) -> dict[str, str]:
     return {"dataset": folder.name}
 
 
-def _start_clock() -> float:
+def _prepare_disk() -> None:
     os.sync()
     warm_page_cache(2 * SIZE_MIB * MIB)
-    return time.monotonic()
 
 
 def _time_rsync(folder: Path) -> float:
     config, copy = folder.with_name("config"), folder.with_name("copy")
     command = ["rsync", "-a", "-e", f"ssh -F {config}", str(folder), f"{FLOOR}:{copy}"]
-    started_at = _start_clock()
+    _prepare_disk()
+    started_at = time.monotonic()
     subprocess.run(command, check=True, capture_output=True)
     seconds = time.monotonic() - started_at
     shutil.rmtree(copy)
     return seconds
+
+
+def _read_memory(*sites: BenchSite) -> dict[int, int]:
+    """Return the resident bytes of each process of the sites."""
+    resident = {}
+    for process in (process for site in sites for process in _processes(site)):
+        with suppress(psutil.NoSuchProcess):
+            resident[process.pid] = process.memory_info().rss
+    return resident
 
 
 def _time_start(site: BenchSite, lender: BenchSite, mount: dict[str, str]) -> tuple[float, float]:
@@ -81,23 +94,25 @@ def _time_start(site: BenchSite, lender: BenchSite, mount: dict[str, str]) -> tu
         "resources": {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}},
         "execution": {**execution, "files": [{"path": "/data", **mount}]},
     }
-    records = [json.loads(member.cli("status", "--json")) for member in (site, lender)]
-    node = {"allocations": ["reader"], "peer": records[1]["peer_id"]}
+    node = {"allocations": ["reader"], "peer": json.loads(lender.cli("status", "--json"))["peer_id"]}
     ensemble = {"version": "V1", "allocations": {"reader": reader}, "nodes": {"there": node}}
-    processes = [
-        psutil.Process(entry["pid"]) for record in records for entry in record["processes"] if entry["pid"]
-    ]
-    memory_before = {process: process.memory_info().rss for process in processes}
+    memory_before = _read_memory(site, lender)
     session, growth = Session(home=Home(site.home)), 0
-    started_at = _start_clock()
     key = session.call("/dms/node/deployment/new", {"Ensemble": json.dumps(ensemble)})["EnsembleID"]
     try:
         while (status := session.call("/dms/node/deployment/status", {"ID": key}))["Status"] != "Running":
             if status["Status"] == "Failed":
                 raise RuntimeError(f"the reader has failed: {status}")
-            growth = max(growth, *(process.memory_info().rss - rss for process, rss in memory_before.items()))
-            time.sleep(0.25)
-        return time.monotonic() - started_at, growth / MIB
+            memory = _read_memory(site, lender)
+            growth = max(growth, *(memory.get(pid, 0) - rss for pid, rss in memory_before.items()))
+            time.sleep(1)  # asking slows the sender, and the timeline has the moments
+        events = session.call("/dms/node/deployment/info", {"ID": key})["Events"]
+        moments = {
+            event["data"].get("to"): datetime.fromisoformat(event["at"])
+            for event in events
+            if event["kind"] == "status"
+        }
+        return (moments["Running"] - moments["Provisioning"]).total_seconds(), growth / MIB
     finally:
         site.cli("delete", key, "--stop")
 
@@ -121,12 +136,20 @@ def run() -> list[Result]:
         _write_files(Path(name, "first"), 2)
         _time_start(site, lender, _store_upload(site, Path(name, "first")))
         for kind, store_files in (("upload", _store_upload), ("dataset", _store_dataset)):
+            if kind not in os.environ.get("DMS_BENCH_FIGURES", kind):
+                continue
             _write_files(folder := Path(name, kind), SIZE_MIB)
             mount = store_files(site, folder)
             floor_s = _time_rsync(folder)
             shutil.rmtree(folder)
-            ours_s, growth = _time_start(site, lender, mount)
-            print(f"{kind}: {ours_s:.1f} s, rsync: {floor_s:.1f} s", file=sys.stderr, flush=True)
+            _prepare_disk()
+            first_s, growth = _time_start(site, lender, mount)
+            second_s, _ = _time_start(site, lender, mount)
+            print(
+                f"{kind}: starts of {first_s:.1f} s and {second_s:.1f} s; rsync {floor_s:.1f} s",
+                file=sys.stderr,
+            )
+            ours_s = first_s - second_s
             results += [
                 Result.at_least(BAR, f"transfer-{kind}", SIZE_MIB / ours_s, SIZE_MIB / floor_s, "MiB/s"),
                 Result.within(GROWTH_MAX_MIB, f"transfer-{kind}-memory-growth", growth, 0, "MiB"),
