@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 import sys
 import time
@@ -36,6 +35,7 @@ from dmsweb.client.arrays import (
 from dmsweb.client.files.task_folders import TaskFolders
 from dmsweb.client.waiting import watch_site
 from dmsweb.pages.wording.rules.inner_names import hide_inner_names
+from workers.storage.browse.flush import flush_folder
 
 UNENDED: Final = ("waiting", "queued", "running")
 FAILED_SHOWN: Final = 5
@@ -81,7 +81,8 @@ def follow_new_array(
         cancel_array(session, array["ID"])
         follower.wait_until_finished(None)
     if remove and code == EXIT_DONE:
-        os.sync()  # the site's copy is deleted next
+        if follower.into and follower.into.is_dir():
+            flush_folder(follower.into.resolve())  # the site's copy is deleted next
         session.call("/dms/node/deployment/array/delete", {"ID": array["ID"]})
     return code
 

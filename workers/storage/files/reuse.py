@@ -36,7 +36,7 @@ def iter_local_candidates(
 
     Without an allocation, only the other trees of the store count.
     """
-    uploads, volumes = store, []
+    uploads, volumes = store, list[Path]()
     if allocation is not None:
         owner_key = allocation.storage_owner_key
         uploads = BundleStore.for_owner(settings.DMS_HOME.root, owner_key)
