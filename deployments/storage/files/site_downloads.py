@@ -1,4 +1,4 @@
-"""What another site may download: the chunks that its allocations need, and the results of its jobs.
+"""Another site may download the chunks that its allocations need, and the results of its jobs.
 
 A signed message gets either a few bytes, or a ticket for a stream of many. A ticket gives no right of its own: the
 stream makes the checks of the message when it opens, and repeats them while it runs.

@@ -24,7 +24,7 @@ from workers.storage.files.store import BundleStore, MissingChunkError
 from workers.storage.transfer.listing import open_regular_file, open_subfolder
 from workers.storage.volume.folders import get_owner_folder, list_owner_volume_names
 
-# Of each kind: datasets, uploaded trees, and volumes.
+# This limit holds separately for datasets, uploaded trees, and volumes.
 SOURCES_MAX: Final = 8
 SAMPLES_MAX: Final = 32
 
