@@ -29,6 +29,11 @@ class Site:
     token: str
     docker: str
 
+    @property
+    def peer_id(self) -> str:
+        """The id by which an ensemble chooses this site."""
+        return str(json.loads(Path(self.home, "run", "site.json").read_text())["peer_id"])
+
     def post(self, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
         """Invoke a behavior and return its answer."""
         request = urllib.request.Request(

@@ -34,7 +34,7 @@ PAUSE_S, REST_S = 2.0, 20.0
 @contextmanager
 def _deployed(home: Site, *places: Site) -> Iterator[tuple[str, float]]:
     """Run one container on each place; give the deployment's id, and the seconds until it was Running."""
-    peers = [json.loads(Path(place.home, "run", "site.json").read_text())["peer_id"] for place in places]
+    peers = [place.peer_id for place in places]
     ensemble = {
         "version": "V1",
         "allocations": {f"a{number}": SLEEPER for number in range(len(peers))},
