@@ -46,8 +46,9 @@ RANGE = f"{LABEL}.addresses"
 # Labels: the key of a network that an ensemble names, and the mark of the one in which the firewall is tested.
 NETWORK = f"{LABEL}.network"
 FIREWALL_TEST_LABEL = f"{LABEL}.proof"
-# The most empty networks that a busy node keeps. Each has rules in the machine's firewall.
-UNUSED_MAX = 8
+# The most empty networks that a busy node keeps. Each has rules in the machine's firewall. Deployments end in
+# batches of up to this size, and removing their networks would hold up the starts that are still under way.
+UNUSED_MAX = 16
 
 
 def format_network_name(node_did: str, label: str) -> str:
