@@ -1,32 +1,77 @@
-"""An idle site: memory of all its processes (sum of PSS) and the processor time that they take.
+"""A site at rest beside one of an earlier release: processor time, bytes written to disk, and memory.
 
-These are plain figures. The bench `release` compares the memory with that of an earlier release.
+Each is onboarded and has a finished deployment. Both are watched at the same time: alone, and then each in a pool with
+another site of its release. `DMS_BENCH_WATCH_S` sets for how long, and `DMS_BENCH_FIGURES` chooses among
+`idle-memory`, `idle-alone` and `idle-pooled`.
 """
 
 from __future__ import annotations
 
-import tempfile
+import json
+import os
 import time
 from collections.abc import Iterable
-from pathlib import Path
+from contextlib import ExitStack
 
 import psutil
 
+from bench import deploy_one
 from bench.result import Result
 from bench.site import BenchSite
 
 SETTLE_S = 15.0
-WATCH_S = 30.0
+WATCH_S = 120.0
+ALONE_BAR, POOLED_BAR, MEMORY_BAR = 0.33, 0.5, 0.85
 
 
 def run() -> list[Result]:
-    """Bring a site up, let it settle, watch it do nothing."""
-    with tempfile.TemporaryDirectory(prefix="dms-bench-") as folder, BenchSite(Path(folder) / "home") as site:
-        memory = memory_at_rest_mb(site)
-        before, begun = processor_s(site), time.monotonic()
-        time.sleep(WATCH_S)
-        percent = 100 * (processor_s(site) - before) / (time.monotonic() - begun)
-    return [Result("idle-memory", memory, 0.0, "MB"), Result("idle-processor", percent, 0.0, "% of a core")]
+    """Measure both sites; the floor is the release."""
+    from bench.release import prepare_sites  # it imports this module
+
+    figures = os.environ.get("DMS_BENCH_FIGURES", "idle-memory,idle-alone,idle-pooled").split(",")
+    results = []
+    with prepare_sites() as sites, ExitStack() as running:
+        if "idle-memory" in figures:
+            ours, released = map(_measure_memory_alone, sites)
+            results.append(Result.at_most(MEMORY_BAR, "idle-memory", ours, released, "MB"))
+        if {"idle-alone", "idle-pooled"}.isdisjoint(figures):
+            return results
+        for site in sites:
+            running.enter_context(site).onboard()
+            deploy_one.until_running(site)
+        if "idle-alone" in figures:
+            results += _compare_use(sites, "idle-alone", ALONE_BAR)
+        if "idle-pooled" in figures:
+            for site in sites:
+                partner = running.enter_context(BenchSite(site.home.with_suffix(".partner"), site.code))
+                partner.cli("join", json.loads(site.cli("invite", "--pool", "--json"))["Link"], "--yes")
+            results += _compare_use(sites, "idle-pooled", POOLED_BAR)
+    return results
+
+
+def _measure_memory_alone(site: BenchSite) -> float:
+    """Beside another site, its PSS would have only half of the libraries that both load."""
+    with site:  # the first start compiles the code, which leaves memory behind
+        site.onboard()
+    with site:
+        return memory_at_rest_mb(site)
+
+
+def _compare_use(sites: tuple[BenchSite, BenchSite], name: str, bar: float) -> list[Result]:
+    watch_s = float(os.environ.get("DMS_BENCH_WATCH_S", WATCH_S))
+    time.sleep(2 * SETTLE_S)
+    before = {site: (processor_s(site), _count_written_bytes(site)) for site in sites}
+    time.sleep(watch_s)
+    percent = [100 * (processor_s(site) - before[site][0]) / watch_s for site in sites]
+    written = [(_count_written_bytes(site) - before[site][1]) / 1e6 * 60 / watch_s for site in sites]
+    return [
+        Result.at_most(bar, f"{name}-processor", percent[0], percent[1], "% of a core"),
+        Result.at_most(bar, f"{name}-written", written[0], written[1], "MB/min"),
+    ]
+
+
+def _count_written_bytes(site: BenchSite) -> int:
+    return sum(process.io_counters().write_bytes for process in _processes(site))
 
 
 def memory_at_rest_mb(site: BenchSite) -> float:

@@ -597,9 +597,10 @@ class Numbers(BidNumbers):
     worker_processes: int = 1
     worker_threads: int = 160  # Celery starts them on demand; `workers.runtime.pool` divides them
     broker_silent_s: float = 5.0  # a process sends no wake-ups for so long after the broker did not answer
-    beat_look_s: float = 2.0  # between two looks of beat at its lease and the nodes
+    beat_look_s: float = 2.0  # between two looks of beat at its lease, the nodes and their work
     beat_lease_s: float = 6.0
-    periodic_noted_s: float = 15.0  # how often the last run of a periodic task is written
+    periodic_noted_s: float = 60.0  # how often the last runs of the periodic tasks are written
+    sweep_rest_factor: int = 20  # a sweep without a subject runs so many times less often
     worker_stop_s: float = 6.0  # then a worker that was asked to stop ends without the tasks that still run
 
     # Notices.

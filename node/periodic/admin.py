@@ -32,7 +32,12 @@ class PeriodicTaskAdmin(ReadOnlyAdmin):
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> HttpResponse:
         """Show the list below a line about beat."""
         return super().changelist_view(
-            request, {"beat": read_beat_lease_holder(), "noted": format_time_span(NUMBERS.periodic_noted_s)}
+            request,
+            {
+                "beat": read_beat_lease_holder(),
+                "noted": format_time_span(NUMBERS.periodic_noted_s),
+                "rest_factor": NUMBERS.sweep_rest_factor,
+            },
         )
 
     @admin.display(description="for", ordering="node__name")

@@ -27,7 +27,7 @@ BEAT = [sys.executable, "-m", "celery", "-A", "dmsweb", "beat"]
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
-    with running_site({"DMS_P2P": "off", "DMS_PERIODIC_NOTED_S": "0"}) as made:
+    with running_site({"DMS_P2P": "off", "DMS_PERIODIC_NOTED_S": "0", "DMS_SWEEP_REST_FACTOR": "2"}) as made:
         yield made
 
 

@@ -27,6 +27,7 @@ from node.wake import format_node_queue
 from tests.support.services import redis_server
 from tests.unit.node.machines import make_node
 from workers.runtime import beat
+from workers.runtime.periodic import PAUSE_HEADER
 from workers.runtime.schedule import EACH_NODE, every
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -116,6 +117,42 @@ def test_a_node_that_joins_goes_and_comes_back_is_followed(rig: Rig, away: str) 
     Node.objects.filter(pk=node.pk).update(**{away: None})
     assert rig.run(10, one)[its] == 1
     assert ("node", "other") in shown()
+
+
+def test_sweep_rests_without_subject_and_resumes_at_next_look(rig: Rig) -> None:
+    rig.app.conf.beat_schedule = {"sweep": every("sweep", 5, EACH_NODE)}
+    nodes, scheduler = [living("idle"), living("busy")], rig.beat()
+    idle, busy = ((format_node_queue(node.pk), "sweep") for node in nodes)
+    assert rig.run(120, scheduler) == {idle: 2, busy: 2}
+
+    Node.objects.filter(name="busy").update(draining_at=timezone.now())
+    rig.redis.flushall()
+    assert rig.run(NUMBERS.beat_look_s, scheduler) == {busy: 1}
+    assert rig.run(20, scheduler) == {busy: 4}
+
+    Node.objects.update(draining_at=None)
+    assert rig.run(40, scheduler) == {busy: 1}
+
+
+def test_next_message_follows_within_the_announced_pause(rig: Rig) -> None:
+    """Otherwise the site would count as late. The subject ends while a message waits for a slow worker."""
+    rig.app.conf.beat_schedule = {"sweep": every("sweep", 5, EACH_NODE)}
+    queue, scheduler = format_node_queue(living("host").pk), rig.beat()
+    for draining_at in (timezone.now(), None):
+        Node.objects.update(draining_at=draining_at)
+        rig.run(12, scheduler, read=False)
+    for pause_s in (5, 100, 100):
+        assert [message[PAUSE_HEADER] for message in rig.take(queue)] == [pause_s]
+        rig.run(pause_s + 1, scheduler, read=False)
+
+
+def test_broker_outage_ends_a_rest(unserved: Rig, tmp_path: Path) -> None:
+    unserved.app.conf.beat_schedule = {"hooks": every("hooks", 5, "network")}
+    scheduler = unserved.beat()
+    for _ in range(2):
+        with redis_server(tmp_path):
+            assert unserved.run(20, scheduler) == {("network", "hooks"): 1}
+        unserved.run(4, scheduler, read=False)
 
 
 def test_a_second_beat_stands_by_and_takes_over_when_the_first_stops(rig: Rig) -> None:

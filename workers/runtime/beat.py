@@ -25,17 +25,22 @@ from redis import RedisError
 
 from capabilities.config.numbers import NUMBERS
 from node.broker import create_redis_client
-from node.models import Node
 from node.periodic.lease import BeatLease
+from node.wake import parse_queue_node_id
 from workers.runtime.periodic import (
+    PAUSE_HEADER,
     SENT_HEADER,
     build_schedule_entries,
+    compute_rest_interval,
     compute_stagger_s,
     get_entry_interval,
+    get_entry_name,
     get_entry_queue,
     load_last_runs,
     sync_periodic_rows,
 )
+from workers.runtime.schedule import SUBJECTS
+from workers.runtime.subjects import PresentSubjects, load_subjects
 
 logger = logging.getLogger(__name__)
 # The header of a message that holds the name of its entry.
@@ -50,7 +55,9 @@ return 0
 
 
 class Scheduler(beat.Scheduler):
-    """Sends `beat_schedule`. Every `beat_look_s` it renews its lease, and looks at the nodes.
+    """Sends `beat_schedule`. Every `beat_look_s` it renews its lease, and looks at the nodes and their work.
+
+    An entry that is sent without a subject rests afterwards. It stays due, so the first look that finds one sends it.
 
     It counts on the monotonic clock, so that a clock which is set back stops no sweep. It catches up on nothing.
     No message expires, because a busy worker would then run nothing. Instead an entry has at most one in its queue.
@@ -66,6 +73,8 @@ class Scheduler(beat.Scheduler):
         self._state = ""
         self._refresh_at = self._leased_until = 0.0
         self._due: dict[str, float] = {}
+        self._resting_until: dict[str, float] = {}
+        self._subjects = PresentSubjects()
         self._nodes: list[UUID] | None = None
         self._rows_synced = False
         super().__init__(*args, **options)
@@ -83,7 +92,7 @@ class Scheduler(beat.Scheduler):
             self._leased_until = now + NUMBERS.beat_lease_s if self._refresh_lease_and_nodes(now) else 0.0
         next_at = self._refresh_at
         for name, due in self._due.items():
-            if due <= now and time.monotonic() < self._leased_until and self._send(self.schedule[name]):
+            if due <= now and name not in self._resting_until and self._send(self.schedule[name]):
                 due = self._due[name] = now + _compute_delay_s(self.schedule[name])
             if due > now:
                 next_at = min(next_at, due)
@@ -100,14 +109,17 @@ class Scheduler(beat.Scheduler):
         """Return whether this beat may send."""
         try:
             if not self._lease.acquire():
-                self._nodes, self._due = None, {}
+                self._nodes, self._due, self._resting_until = None, {}, {}
                 self._log_state("stands by: another one has the lease")
                 return False
             close_old_connections()
+            self._subjects = load_subjects()
             self._sync_node_entries(now)
+            self._wake_entries(now)
         except RedisError as error:
             # Wake-ups are being lost, so every sweep is due when the broker is back.
             self._due |= {name: now for name in self._due if get_entry_interval(self.schedule[name])}
+            self._resting_until.clear()
             self._log_state("waits for the broker", error)
             return False
         except DatabaseFault as error:
@@ -125,7 +137,7 @@ class Scheduler(beat.Scheduler):
 
     def _sync_node_entries(self, now: float) -> None:
         """Give each living node its entries, and take those of the others away."""
-        nodes = _list_live_nodes()
+        nodes = list(self._subjects.nodes)
         if nodes != self._nodes:
             entries = build_schedule_entries(self.app, nodes)
             for name, at in load_last_runs(entries).items():
@@ -142,17 +154,43 @@ class Scheduler(beat.Scheduler):
                 sync_periodic_rows(self.schedule.values())
                 self._rows_synced = True
 
+    def _wake_entries(self, now: float) -> None:
+        """End each rest whose entry has a subject, or that would be over before the next look."""
+        self._resting_until = {
+            name: until
+            for name, until in self._resting_until.items()
+            if until >= now + NUMBERS.beat_look_s
+            and name in self.schedule
+            and self._may_rest(self.schedule[name])
+        }
+
+    def _may_rest(self, entry: beat.ScheduleEntry) -> bool:
+        subjects = SUBJECTS.get(get_entry_name(entry))
+        node = parse_queue_node_id(get_entry_queue(entry))
+        return subjects is not None and subjects.isdisjoint(
+            self._subjects.nodes[node] if node else self._subjects.site
+        )
+
     def _send(self, entry: beat.ScheduleEntry) -> bool:
-        """Send an entry unless its last message still waits. Return False if the broker is away."""
+        """Send an entry unless its last message still waits. Return False without the lease or the broker."""
+        if time.monotonic() >= self._leased_until:
+            return False
+        rest_s = compute_rest_interval(entry) if self._may_rest(entry) else 0.0
         try:
             if not self._is_queued(entry):
                 entry.options = {
                     **(entry.options or {}),
-                    "headers": {ENTRY_HEADER: entry.name, SENT_HEADER: timezone.now().timestamp()},
+                    "headers": {
+                        ENTRY_HEADER: entry.name,
+                        SENT_HEADER: timezone.now().timestamp(),
+                        PAUSE_HEADER: rest_s or get_entry_interval(entry),
+                    },
                 }
                 # Celery's own line, which only `--loglevel` shows.
                 self.logger.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)
                 self.apply_async(entry, advance=False)
+                if rest_s:
+                    self._resting_until[str(entry.name)] = time.monotonic() + rest_s
         except (RedisError, beat.SchedulingError) as error:
             self._leased_until = 0.0
             self._log_state("waits for the broker", error)
@@ -168,12 +206,6 @@ class Scheduler(beat.Scheduler):
 def _compute_delay_s(entry: beat.ScheduleEntry) -> float:
     """Return the time until the entry is due, rounded up: a calendar's entry must not be sent too early."""
     return math.ceil(float(entry.is_due()[1]) * 10) / 10
-
-
-def _list_live_nodes() -> list[UUID]:
-    """Return the nodes whose worker runs."""
-    rows = Node.objects.filter(last_seen_at__isnull=False, left_at=None, lost_at=None)
-    return list(rows.order_by("created_at", "pk").values_list("pk", flat=True))
 
 
 @beat_init.connect

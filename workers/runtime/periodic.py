@@ -28,15 +28,18 @@ from node.models import PeriodicTask
 from node.wake import enqueue_now, format_node_queue, parse_queue_node_id
 from node.workers.delay import record_next_due
 from workers.runtime.queues import list_consumed_queues
-from workers.runtime.schedule import EACH_NODE
+from workers.runtime.schedule import EACH_NODE, SUBJECTS
 
 KEY: Final = ("name", "queue")
 # The header of a periodic message that says when beat has sent it.
 SENT_HEADER: Final = "dms_sent"
-# When this process last noted a run of a task, and with which error.
-_last_recorded: Final[dict[tuple[str, str], tuple[float, str]]] = {}
+# The header that says after how many seconds beat sends the next one at the latest.
+PAUSE_HEADER: Final = "dms_pause"
+# The error of each task's last run in this process.
+_last_errors: Final[dict[tuple[str, str], str]] = {}
 _unwritten: Final[dict[tuple[str, str], PeriodicTask]] = {}
 _writing: Final = threading.Lock()
+_write_at = 0.0
 
 
 def build_schedule_entries(app: Celery, nodes: Collection[UUID]) -> dict[str, ScheduleEntry]:
@@ -57,9 +60,20 @@ def get_entry_queue(entry: ScheduleEntry) -> str:
     return str((entry.options or {})["queue"])
 
 
+def get_entry_name(entry: ScheduleEntry) -> str:
+    """Return the name that an entry from `build_schedule_entries` has in `beat_schedule`."""
+    return str(entry.name).removesuffix(f"@{get_entry_queue(entry)}")
+
+
 def get_entry_interval(entry: ScheduleEntry) -> float | None:
     """Return the seconds between two runs; None for an entry of a calendar."""
     return getattr(entry.schedule, "seconds", None)
+
+
+def compute_rest_interval(entry: ScheduleEntry) -> float:
+    """Return the seconds between two runs while the entry has no subject; 0 for an entry of a calendar."""
+    factor = max(1, NUMBERS.sweep_rest_factor) if get_entry_name(entry) in SUBJECTS else 1
+    return (get_entry_interval(entry) or 0.0) * factor
 
 
 def compute_stagger_s(position: int) -> float:
@@ -73,7 +87,7 @@ def compute_stagger_s(position: int) -> float:
 def _build_row(entry: ScheduleEntry, **run: object) -> PeriodicTask:
     queue = get_entry_queue(entry)
     return PeriodicTask(
-        name=str(entry.name).removesuffix(f"@{queue}"),
+        name=get_entry_name(entry),
         task=str(entry.task),
         queue=queue,
         node_id=parse_queue_node_id(queue),
@@ -138,27 +152,30 @@ class Sweeps(bootsteps.StartStopStep):
 
 @task_prerun.connect
 def record_queue_deadline(task: Any, **_: Any) -> None:
-    """Note until when the queue of a periodic task is in time: its most frequent task is sent again by then."""
+    """Note until when the queue of a periodic task is in time: beat sends it another one by then."""
     queue = (task.request.delivery_info or {}).get("routing_key") or ""
     if task.name in (entries := _get_queue_entries(queue)):
-        sent_at = (task.request.headers or {}).get(SENT_HEADER) or time.time()
-        if pause_s := min(filter(None, map(get_entry_interval, entries.values())), default=0):
+        headers = task.request.headers or {}
+        sent_at = headers.get(SENT_HEADER) or time.time()
+        pauses = [headers.get(PAUSE_HEADER), *map(compute_rest_interval, entries.values())]
+        if pause_s := min(filter(None, pauses), default=0):
             record_next_due(settings.DMS_HOME.path("run"), queue.partition(".")[0], sent_at + pause_s)
 
 
 @task_postrun.connect
 def record_periodic_run(task: Any, retval: object = None, **_: Any) -> None:
-    """Write the run of a periodic task into its row: at most every `periodic_noted_s`, unless its outcome changes."""
+    """Note the run of a periodic task. All are written every `periodic_noted_s`, and when an outcome changes."""
+    global _write_at
     queue = (task.request.delivery_info or {}).get("routing_key") or ""
     entry = _get_queue_entries(queue).get(task.name)
     if entry is None:
         return
     error = f"{type(retval).__name__}: {retval}"[:500] if isinstance(retval, BaseException) else ""
-    before = _last_recorded.get((task.name, queue))
-    if before is None or before[1] != error or time.monotonic() - before[0] >= NUMBERS.periodic_noted_s:
-        _last_recorded[task.name, queue] = time.monotonic(), error
-        _unwritten[task.name, queue] = _build_row(entry, last_run_at=timezone.now(), error=error)
-    _flush_runs()
+    _unwritten[task.name, queue] = _build_row(entry, last_run_at=timezone.now(), error=error)
+    if _last_errors.get((task.name, queue)) != error:
+        _last_errors[task.name, queue], _write_at = error, 0.0
+    if time.monotonic() >= _write_at:
+        _flush_runs()
 
 
 def _flush_runs() -> None:
@@ -166,7 +183,9 @@ def _flush_runs() -> None:
 
     On a busy site, a writer for each task would fill the queue for SQLite's lock, and all real work would wait there.
     """
+    global _write_at
     if _unwritten and _writing.acquire(blocking=False):
+        _write_at = time.monotonic() + NUMBERS.periodic_noted_s
         try:
             with suppress(DatabaseFault):  # the rows are only shown, and later runs write them
                 _write([_unwritten.pop(key) for key in list(_unwritten)], "last_run_at", "error")

@@ -2,12 +2,38 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from enum import Enum, auto
 from typing import Final, TypedDict
 
 from capabilities.config.numbers import NUMBERS
 
 # Beat sends an entry with this queue once to each living node.
 EACH_NODE: Final = "executor.*"
+
+
+class Subject(Enum):
+    """Something that a sweep looks after. `workers.runtime.subjects` says when it exists."""
+
+    DEPLOYMENTS = auto()
+    REMOTE_WORK = auto()
+    ARRAYS = auto()
+    SCHEDULES = auto()
+    HOOK_CALLS = auto()
+    TRANSFERS = auto()
+    UNSEALED_AUDIT = auto()
+    NEWS = auto()
+    NOTICES = auto()
+    OUTGOING = auto()
+    # These belong to one node. The site has the subjects of all its nodes.
+    ALLOCATIONS = auto()
+    VOLUMES = auto()
+    ROUTERS = auto()
+    SILENT_NODE = auto()
+    DRAIN = auto()
+    LOST_EXECUTOR = auto()
+    INTERRUPTIBLE_OFFER = auto()
+    ORCHESTRATION = auto()
 
 
 class BeatEntry(TypedDict):
@@ -75,3 +101,30 @@ NODE_SCHEDULE: dict[str, BeatEntry] = {
     "executors": every("workers.tasks.execute.look", NUMBERS.executors_check_s, EACH_NODE),
 }
 BEAT_SCHEDULE: Final = SITE_SCHEDULE | NODE_SCHEDULE
+# An entry rests while none of its subjects exists: it runs `sweep_rest_factor` times less often. The others never rest.
+SUBJECTS: Final[Mapping[str, set[Subject]]] = {
+    "nodes": {Subject.SILENT_NODE, Subject.DEPLOYMENTS, Subject.ALLOCATIONS},
+    "schedules": {Subject.SCHEDULES},
+    "audit-seal": {Subject.UNSEALED_AUDIT},
+    "news": {Subject.NEWS},
+    "clients": {Subject.DEPLOYMENTS},
+    "demand": {Subject.DEPLOYMENTS},
+    "hooks": {Subject.HOOK_CALLS},
+    "arrays": {Subject.ARRAYS, Subject.DEPLOYMENTS},
+    "sites": {Subject.DEPLOYMENTS, Subject.REMOTE_WORK},
+    "remote-stats": {Subject.REMOTE_WORK},
+    "ssh-logins": {Subject.DEPLOYMENTS},
+    "transfers": {Subject.TRANSFERS},
+    "notices": {Subject.NOTICES},
+    "outgoing": {Subject.OUTGOING},
+    "sweep": {
+        Subject.ALLOCATIONS,
+        Subject.ROUTERS,
+        Subject.ORCHESTRATION,
+        Subject.DRAIN,
+        Subject.LOST_EXECUTOR,
+    },
+    "disks": {Subject.ALLOCATIONS, Subject.VOLUMES},
+    "stats": {Subject.ALLOCATIONS, Subject.INTERRUPTIBLE_OFFER},
+    "meters": {Subject.ALLOCATIONS, Subject.REMOTE_WORK},
+}

@@ -16,7 +16,8 @@ pytestmark = pytest.mark.django_db(databases="__all__")
 
 @pytest.fixture(autouse=True)
 def nothing_noted() -> None:
-    periodic._last_recorded.clear()
+    periodic._last_errors.clear()
+    periodic._unwritten.clear()
 
 
 def ran(task: str, queue: str, outcome: object = None) -> None:

@@ -1,0 +1,101 @@
+"""Which sweeps rest, and which rows end their rest."""
+
+from __future__ import annotations
+
+import time
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+from django.utils import timezone
+
+from capabilities.audit.services import seal_pending_entries
+from capabilities.models import AuditEntry
+from deployments import models as work
+from dmsweb.home import Home
+from node import models as machine
+from node.workers import delay
+from node.workers.locks import try_lock_file
+from tests.unit.dmsweb.generated import rows_of_every_kind, sealed
+from tests.unit.node.machines import make_node
+from workers.runtime.periodic import PAUSE_HEADER, SENT_HEADER, record_queue_deadline
+from workers.runtime.schedule import BEAT_SCHEDULE, SUBJECTS, Subject
+from workers.runtime.subjects import load_subjects
+
+
+def list_awake_sweeps(node: machine.Node) -> set[str]:
+    present = load_subjects().nodes[node.pk]
+    return {name for name, subjects in SUBJECTS.items() if subjects & present}
+
+
+def test_subjects_belong_to_entries_of_the_schedule():
+    assert SUBJECTS.keys() <= BEAT_SCHEDULE.keys()
+    assert set().union(*SUBJECTS.values()) == set(Subject)
+
+
+def test_history_is_no_subject_and_each_open_row_wakes_its_sweeps(
+    people, tmp_path, django_assert_num_queries
+):
+    with sealed(tmp_path):
+        rows_of_every_kind(people)
+    now, hour, alice = timezone.now(), timedelta(hours=1), people.identity("alice")
+    deployment, other = work.Deployment.objects.earliest("pk"), make_node("other")
+    work.Hook.objects.create(deployment=deployment, maker=alice).calls.create()
+    machine.Notice.objects.create(to=alice, kind="failed")
+    machine.Node.objects.update(last_seen_at=now + hour)
+    assert {"sweep", "disks", "stats"} <= list_awake_sweeps(people.node) - list_awake_sweeps(other)
+
+    seal_pending_entries()
+    work.Router.objects.create(deployment=deployment, node=other, plan={})
+    work.Part.objects.update(generation=1)
+    # A column, its value at rest and with work, and the sweeps that the work needs.
+    cases = [
+        (
+            work.Deployment,
+            "status",
+            "Completed",
+            "Preparing",
+            "sweep sites nodes demand arrays clients ssh-logins",
+        ),
+        (work.DeploymentEvent, "at", now - hour, now, "sweep"),
+        (work.DeploymentEvent, "untold", False, True, "news"),
+        (work.Allocation, "status", "completed", "pending", "sweep disks stats meters nodes"),
+        (work.Part, "state", "ended", "allocated", "sites remote-stats"),
+        (work.Part, "observed_generation", 1, 0, "sites"),
+        (work.Job, "over", True, False, "sites"),
+        (work.Router, "node", other, people.node, "sweep"),
+        (work.Array, "state", "failed", "running", "arrays"),
+        (work.Schedule, "paused", True, False, "schedules"),
+        (work.ScheduleRun, "state", "skipped", "waiting", "schedules"),
+        (work.HookCall, "due_at", None, now + hour, "hooks"),
+        (work.Transfer, "state", "cancelled", "copying", "transfers"),
+        (work.Transfer, "deployment_key", "", deployment.pk, "transfers"),
+        (work.DatasetVersion, "state", "ready", "failed", "transfers"),
+        (AuditEntry, "seal", 1, None, "audit-seal"),
+        (machine.Notice, "routed", True, False, "notices"),
+        (machine.Delivery, "state", "failed", "waiting", "notices"),
+        (machine.Outgoing, "state", "undelivered", "waiting", "outgoing"),
+        (machine.Volume, "node", other, people.node, "disks"),
+        (machine.Node, "last_seen_at", now + hour, now - timedelta(seconds=15), "nodes"),
+        (machine.Node, "draining_at", None, now, "sweep"),
+        (machine.Node, "executors", {}, {"docker": {"lost_at": now.isoformat()}}, "sweep"),
+        (machine.Node, "preferences", {}, {"interruptible": True}, "stats"),
+    ]
+    for model, column, at_rest, _, _ in cases:
+        model.objects.update(**{column: at_rest})
+    for model, column, at_rest, with_work, sweeps in cases:
+        with django_assert_num_queries(1):
+            assert list_awake_sweeps(people.node) == set()
+        model.objects.update(**{column: with_work})
+        assert set(sweeps.split()) <= list_awake_sweeps(people.node), (model, column)
+        model.objects.update(**{column: at_rest})
+
+
+@pytest.mark.parametrize(("pause_s", "late"), [(None, False), (100, False), (5, True)])
+def test_resting_queue_is_not_late(settings, tmp_path, pause_s, late):
+    settings.DMS_HOME = Home(tmp_path)
+    headers = {SENT_HEADER: time.time() - 60, PAUSE_HEADER: pause_s}
+    request = SimpleNamespace(delivery_info={"routing_key": "orchestrator"}, headers=headers)
+    with try_lock_file(tmp_path / "run" / delay.NODE_LOCK):
+        record_queue_deadline(SimpleNamespace(name=BEAT_SCHEDULE["arrays"]["task"], request=request))
+        assert bool(delay.read_periodic_delay_s(tmp_path / "run")) == late
