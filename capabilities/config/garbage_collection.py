@@ -12,10 +12,11 @@ GC_THRESHOLDS = (10_000, 10, 10)
 
 
 def freeze_loaded_objects() -> None:
-    """Exclude all existing objects from garbage collection for good."""
+    """Exclude all existing objects from garbage collection for good, and switch it on for all later ones."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
+    gc.enable()
 
 
 @contextmanager
@@ -26,4 +27,3 @@ def pause_gc_while_loading() -> Iterator[None]:
         yield
     finally:
         freeze_loaded_objects()
-        gc.enable()
