@@ -32,6 +32,7 @@ class Subject(Enum):
     SILENT_NODE = auto()
     DRAIN = auto()
     LOST_EXECUTOR = auto()
+    UNPROVED_FIREWALL = auto()
     INTERRUPTIBLE_OFFER = auto()
     ORCHESTRATION = auto()
 
@@ -126,5 +127,6 @@ SUBJECTS: Final[Mapping[str, set[Subject]]] = {
     },
     "disks": {Subject.ALLOCATIONS, Subject.VOLUMES},
     "stats": {Subject.ALLOCATIONS, Subject.INTERRUPTIBLE_OFFER},
+    "firewall": {Subject.ALLOCATIONS, Subject.ROUTERS, Subject.LOST_EXECUTOR, Subject.UNPROVED_FIREWALL},
     "meters": {Subject.ALLOCATIONS, Subject.REMOTE_WORK},
 }

@@ -35,6 +35,7 @@ from deployments.models import (
 from deployments.remote.services.parts import SETTLED
 from deployments.rules import states
 from node.capability.rules.preferences import INTERRUPTIBLE
+from node.firewall.rules.standing import State as FirewallState
 from node.hosts.selectors import get_leader_node
 from node.models import Delivery, Node, Notice, Outgoing, Volume
 from node.workers.selectors import NODE_LOST_TIMEOUT
@@ -74,6 +75,8 @@ def _iter_state_subjects(node: Mapping[str, Any]) -> Iterator[Subject]:
         yield Subject.DRAIN
     if any(state.get("lost_at") for state in (node["executors"] or {}).values()):
         yield Subject.LOST_EXECUTOR
+    if node["firewall"].get("state") not in (FirewallState.HOLDS, FirewallState.OFF):
+        yield Subject.UNPROVED_FIREWALL
     if node["preferences"].get(INTERRUPTIBLE):
         yield Subject.INTERRUPTIBLE_OFFER
 
@@ -109,6 +112,8 @@ def _build_query() -> QuerySet[Node, dict[str, Any]]:
         Subject.ROUTERS: Exists(Router.objects.filter(node=OuterRef("pk"))),
         Subject.VOLUMES: Exists(Volume.objects.filter(node=OuterRef("pk"))),
     }
-    state = ("last_seen_at", "left_at", "lost_at", "draining_at", "drained_at", "executors", "preferences")
+    times = ("last_seen_at", "left_at", "lost_at", "draining_at", "drained_at")
     columns = {subject.name: condition for subject, condition in conditions.items()}
-    return Node.objects.order_by("created_at", "pk").values("pk", *state, **columns)
+    return Node.objects.order_by("created_at", "pk").values(
+        "pk", "executors", "firewall", "preferences", *times, **columns
+    )

@@ -51,6 +51,7 @@ class FirewallWatch:
         self._lock = threading.Lock()
         self._verification: FirewallVerification | None = None
         self._verified_at = 0.0
+        self._polled_at = clock()
         self._due = 0.0  # the time of the next proof
         self._quiet_until = 0.0  # the timeline hears of no further tampering before
         self._failures = 0
@@ -74,6 +75,8 @@ class FirewallWatch:
 
     def require_verified(self, node: Node) -> None:
         """Raise ExecutorError unless the firewall holds. One that is not known to hold is proved first."""
+        if self._clock() > self._polled_at + NUMBERS.firewall_look_s + NUMBERS.beat_look_s:
+            self.poll(node)  # the periodic look rests on a node without work
         if _reload_status(node).state is State.HOLDS:
             return
         with self._lock:  # a proof that runs is the one that counts
@@ -98,7 +101,7 @@ class FirewallWatch:
             self._stop_guests(node, error.detail)
             self._due = 0.0
             return FirewallVerification(False, error.detail, NOT_LOADED_HINT)
-        self._failures = 0
+        self._failures, self._polled_at = 0, self._clock()
         if findings.tampered and self._clock() >= self._quiet_until:
             record_node_event(node, EVENT, TAMPERED)
             self._due, self._quiet_until = 0.0, self._clock() + NUMBERS.firewall_retry_s

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from datetime import timedelta
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from django.utils import timezone
@@ -14,10 +15,14 @@ from capabilities.models import AuditEntry
 from deployments import models as work
 from dmsweb.home import Home
 from node import models as machine
+from node.firewall.rules.egress import FirewallVerification
 from node.workers import delay
 from node.workers.locks import try_lock_file
 from tests.unit.dmsweb.generated import rows_of_every_kind, sealed
 from tests.unit.node.machines import make_node
+from workers.executors.base import ExecutorError
+from workers.network.firewall.firewall import FirewallFindings
+from workers.network.firewall.watch import FirewallWatch
 from workers.runtime.periodic import PAUSE_HEADER, SENT_HEADER, record_queue_deadline
 from workers.runtime.schedule import BEAT_SCHEDULE, SUBJECTS, Subject
 from workers.runtime.subjects import load_subjects
@@ -59,7 +64,7 @@ def test_history_is_no_subject_and_each_open_row_wakes_its_sweeps(
         ),
         (work.DeploymentEvent, "at", now - hour, now, "sweep"),
         (work.DeploymentEvent, "untold", False, True, "news"),
-        (work.Allocation, "status", "completed", "pending", "sweep disks stats meters nodes"),
+        (work.Allocation, "status", "completed", "pending", "sweep disks stats meters nodes firewall"),
         (work.Part, "state", "ended", "allocated", "sites remote-stats"),
         (work.Part, "observed_generation", 1, 0, "sites"),
         (work.Job, "over", True, False, "sites"),
@@ -79,6 +84,7 @@ def test_history_is_no_subject_and_each_open_row_wakes_its_sweeps(
         (machine.Node, "last_seen_at", now + hour, now - timedelta(seconds=15), "nodes"),
         (machine.Node, "draining_at", None, now, "sweep"),
         (machine.Node, "executors", {}, {"docker": {"lost_at": now.isoformat()}}, "sweep"),
+        (machine.Node, "firewall", {"state": "holds"}, {"state": "fails"}, "firewall"),
         (machine.Node, "preferences", {}, {"interruptible": True}, "stats"),
     ]
     for model, column, at_rest, _, _ in cases:
@@ -99,3 +105,18 @@ def test_resting_queue_is_not_late(settings, tmp_path, pause_s, late):
     with try_lock_file(tmp_path / "run" / delay.NODE_LOCK):
         record_queue_deadline(SimpleNamespace(name=BEAT_SCHEDULE["arrays"]["task"], request=request))
         assert bool(delay.read_periodic_delay_s(tmp_path / "run")) == late
+
+
+def test_first_guest_after_a_rest_gets_a_fresh_look_at_the_firewall(people, settings):
+    settings.FIREWALL = True
+    executor, clock = Mock(), Mock(return_value=0.0)
+    executor.firewall.reconcile.return_value = FirewallFindings(False, ())
+    executor.firewall.verify.return_value = FirewallVerification(True)
+    watch = FirewallWatch(executor, clock)
+    watch.poll(people.node)
+
+    executor.firewall.reconcile.return_value = FirewallFindings(True, ())
+    executor.firewall.verify.return_value = FirewallVerification(False, "a guest gets through")
+    clock.return_value = 60.0
+    with pytest.raises(ExecutorError, match="does not hold"):
+        watch.require_verified(people.node)
