@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 import time
 from collections.abc import Iterable
 from contextlib import ExitStack
@@ -17,7 +18,7 @@ import psutil
 
 from bench import deploy_one
 from bench.result import Result
-from bench.site import BenchSite
+from bench.site import ROOT, BenchSite
 
 SETTLE_S = 15.0
 WATCH_S = 120.0
@@ -31,6 +32,7 @@ def run() -> list[Result]:
     figures = os.environ.get("DMS_BENCH_FIGURES", "idle-memory,idle-alone,idle-pooled").split(",")
     results = []
     with prepare_sites() as sites, ExitStack() as running:
+        _enable_libp2p(sites[1])
         if "idle-memory" in figures:
             ours, released = map(_measure_memory_alone, sites)
             results.append(Result.at_most(MEMORY_BAR, "idle-memory", ours, released, "MB"))
@@ -49,6 +51,14 @@ def run() -> list[Result]:
     return results
 
 
+def _enable_libp2p(released: BenchSite) -> None:
+    """Let a release know that our packages include libp2p, so that both pools run a network worker."""
+    stamp = ".venv/.dms-requirements-p2p"
+    if released.code and (ROOT / stamp).exists():
+        (released.code / stamp).parent.mkdir(exist_ok=True)
+        (released.code / stamp).touch()
+
+
 def _measure_memory_alone(site: BenchSite) -> float:
     """Beside another site, its PSS would have only half of the libraries that both load."""
     with site:  # the first start compiles the code, which leaves memory behind
@@ -62,6 +72,7 @@ def _compare_use(sites: tuple[BenchSite, BenchSite], name: str, bar: float) -> l
     time.sleep(2 * SETTLE_S)
     before = {site: (processor_s(site), _count_written_bytes(site)) for site in sites}
     time.sleep(watch_s)
+    print(f"{name}: processes", *(len(_processes(site)) for site in sites), file=sys.stderr)
     percent = [100 * (processor_s(site) - before[site][0]) / watch_s for site in sites]
     written = [(_count_written_bytes(site) - before[site][1]) / 1e6 * 60 / watch_s for site in sites]
     return [
