@@ -96,6 +96,7 @@ app.conf.update(
 app.steps["worker"].update(
     {
         "workers.runtime.bootsteps:NodeWorker",
+        "workers.runtime.bootsteps:BeatThread",
         "workers.runtime.shutdown:Leaving",
         "workers.p2p.bootstep:Network",
     }
@@ -103,6 +104,9 @@ app.steps["worker"].update(
 app.steps["consumer"].update({"workers.runtime.bootsteps:BeatWatch", "workers.runtime.periodic:Sweeps"})
 app.user_options["worker"].add(
     Option(["--without-libp2p"], is_flag=True, help="Leave the libp2p host to another worker.")
+)
+app.user_options["worker"].add(
+    Option(["--beat-thread"], is_flag=True, help="Run beat as a thread, which takes less memory than --beat.")
 )
 # Every thread of every process publishes through this application.
 app.set_default()

@@ -29,8 +29,9 @@ class PreparationResult(TypedDict):
     peer_id: str
     node_id: str
     admin_password: str | None
-    # Only a site has it.
+    # Only a site has them.
     knows_sites: NotRequired[bool]
+    uses_sqlite: NotRequired[bool]
     # Only a worker node has them.
     name: NotRequired[str]
     host_did: NotRequired[str]

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import IO, Any
 
 from capabilities.rules.refusal import Refusal
+from dmsweb.launch.lean_imports import import_libraries_without_unused_parts
 from dmsweb.launch.preparation import PreparationResult
 from dmsweb.launch.processes.forking import serve_fork_requests
 
@@ -36,6 +37,7 @@ def main() -> int:
         from dmsweb import celery  # noqa: F401 - every process of a site needs it
 
         try:
+            import_libraries_without_unused_parts()
             django.setup()
         except Exception:  # noqa: BLE001 - the log gets it
             # The supervisor stops this process once the report is closed, which would cut the traceback off.
@@ -71,6 +73,8 @@ def _prepare_and_report(report: IO[str]) -> int:
 
 
 def _prepare(progress: Callable[[str], None]) -> PreparationResult:
+    from django.db import connection
+
     from capabilities.key import custody
     from dmsweb.setup import hosts
     from dmsweb.setup.prepare import prepare
@@ -85,6 +89,7 @@ def _prepare(progress: Callable[[str], None]) -> PreparationResult:
         peer_id=node.peer_id,
         node_id=str(node.pk),
         knows_sites=Peer.objects.exists(),
+        uses_sqlite=connection.vendor == "sqlite",
     )
 
 

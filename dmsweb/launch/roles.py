@@ -99,8 +99,10 @@ class SiteRole(SupervisorRole):
             self.network_words = f"off (DMS_P2P): {hosting.HTTPS_ONLY_TEXT}"
         network = self.take_deferred_recipe()
         option = f"--exclude-queues={recipes.NETWORK}" if network else "--without-libp2p"
+        # A thread saves the memory of a process. But beside busy threads it could not serve many machines in time.
+        beat = "--beat-thread" if prepared.get("uses_sqlite") else "--beat"
         workers = [
-            worker(name, "--beat", option)
+            worker(name, beat, option)
             for name in recipes.list_process_names("worker", NUMBERS.worker_processes)
         ]
         return [*webs, *workers, *([network] if network else [])]

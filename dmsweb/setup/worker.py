@@ -32,7 +32,9 @@ def prepare_worker(app: Celery, options: Mapping[str, Any]) -> None:
         node = lifecycle.load_own_node()
         record_home_identity(node)
         queues.configure_worker_queues(app, node.pk, requested=options.get("queues") or ())
-        register_site_process("worker+beat" if options.get("beat") else "worker")
+        register_site_process(
+            "worker+beat" if options.get("beat") or options.get("beat_thread") else "worker"
+        )
     except Refusal as refusal:
         raise SystemExit(refusal.detail_with_hint) from None
     except DatabaseFault as error:

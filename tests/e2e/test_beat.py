@@ -16,8 +16,8 @@ from redis import Redis
 from dmsweb.home import Home
 from dmsweb.launch.broker import build_embedded_broker_url
 from node.periodic.lease import KEY
-from tests.e2e.working import column, process
-from tests.support.services import wait_for
+from tests.e2e.working import column, process, replaced
+from tests.support.services import postgres_cluster, wait_for
 from tests.support.site import ROOT, Site, running_site
 from workers.runtime.schedule import BEAT_SCHEDULE
 
@@ -57,10 +57,20 @@ def test_a_worker_that_starts_runs_every_periodic_task_at_once(site: Site) -> No
 
 def test_the_supervisor_replaces_a_beat_that_was_killed(site: Site) -> None:
     first = wait_for(lambda: sender(site))
-    assert psutil.Process(first).ppid() == process(site, "worker")["pid"]
+    assert first == process(site, "worker")["pid"]
     os.kill(first, signal.SIGKILL)
     wait_for(lambda: sender(site) not in (0, first), timeout_s=90, what="the next beat")
     sweeps_go_on(site)
+
+
+def test_beat_of_postgresql_site_is_a_process_that_the_supervisor_replaces() -> None:
+    with postgres_cluster() as url, running_site({"DMS_P2P": "off", "DATABASE_URL": url}) as site:
+        first, worker = wait_for(lambda: sender(site)), process(site, "worker")["pid"]
+        assert psutil.Process(first).ppid() == worker
+        os.kill(first, signal.SIGKILL)
+        replaced(site, "worker", worker)
+        assert "beat has ended" in site.log("worker")
+        wait_for(lambda: sender(site) not in (0, first), timeout_s=90, what="the next beat")
 
 
 def test_the_stock_command_stands_by_takes_over_and_leaves_no_file(site: Site, tmp_path: Path) -> None:
@@ -74,6 +84,7 @@ def test_the_stock_command_stands_by_takes_over_and_leaves_no_file(site: Site, t
             wait_for(lambda: "stands by" in log.read_text(), timeout_s=90, what="the second beat")
             inside.suspend()
             wait_for(lambda: sender(site) == second.pid, what="its take-over")
+            inside.resume()  # it is the worker, too
             sweeps_go_on(site)
         finally:
             inside.resume()

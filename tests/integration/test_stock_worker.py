@@ -146,14 +146,6 @@ def test_a_container_that_ends_while_redis_is_away_is_collected_when_it_is_back(
     assert working.reached(site, deployment, "Failed")["Allocations"][0]["exit_code"] == 137
 
 
-def test_the_supervisor_brings_back_a_beat_that_was_killed(site: Site) -> None:
-    process = psutil.Process(working.process(site, "worker")["pid"])
-    (beat,) = (child for child in process.children() if child.cmdline() == process.cmdline())
-    beat.kill()
-    working.replaced(site, "worker", process.pid)
-    assert "beat has ended" in site.log("worker")
-
-
 def test_another_worker_takes_over_the_node_and_no_container_restarts(site: Site, beside: Stock) -> None:
     service = working.deploy(site, working.ensemble("sleep 600"))
     before = working.reached(site, service, "Running")["Allocations"][0]

@@ -1,4 +1,4 @@
-"""Bootsteps of a Celery worker: it does the work of its home's node, and watches its beat."""
+"""Bootsteps of a Celery worker: it does the work of its home's node, and runs or watches its beat."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ import logging
 import os
 import signal
 import threading
+from contextlib import closing
 from functools import partial
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any
 
-from celery import bootsteps
+from celery import Celery, bootsteps
 from celery.signals import worker_ready
 from django.conf import settings
 from django.db import Error as DatabaseFault
@@ -25,6 +26,7 @@ from node.workers.delay import NODE_LOCK
 from node.workers.locks import lock_file_until_exit
 from node.workers.stopping import STOPPING
 from workers.runtime import lifecycle
+from workers.runtime.beat import Scheduler
 from workers.runtime.periodic import send_periodic_tasks
 from workers.runtime.queues import list_consumed_queues
 from workers.runtime.shutdown import start_graceful_shutdown
@@ -102,6 +104,29 @@ class NodeWorker(bootsteps.StartStopStep):
         worker.app.amqp.queues.select_add(self._queue)
         worker.consumer.call_soon(worker.consumer.add_task_queue, self._queue.name)
         send_periodic_tasks([self._queue.name])
+
+
+class BeatThread(bootsteps.StartStopStep):
+    """Runs beat in a thread of a worker that has the option `--beat-thread`."""
+
+    requires = NodeWorker.requires
+
+    def __init__(self, worker: Any, beat_thread: bool = False, **options: Any) -> None:
+        super().__init__(worker, **options)
+        self.enabled = beat_thread
+
+    def start(self, worker: Any) -> None:
+        run_in_thread("beat", partial(self._send_until_stop, worker.app))
+
+    def _send_until_stop(self, app: Celery) -> None:
+        while not STOPPING.is_set():
+            try:
+                with closing(Scheduler(app=app)) as scheduler:
+                    while not STOPPING.is_set():
+                        STOPPING.wait(scheduler.tick())
+            except Exception:
+                logger.exception("beat has failed, and starts again")
+                STOPPING.wait(NUMBERS.beat_look_s)
 
 
 class BeatWatch(bootsteps.StartStopStep):
