@@ -12,13 +12,13 @@ from pathlib import Path
 
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
+from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT))
 from dmsweb.manual.contents import CONTENTS, load_chapters  # noqa: E402 - found only now
 from dmsweb.manual.pages import format_heading_anchor  # noqa: E402
 
-LINK_TO_SOURCE = re.compile(r"\[([^\]]+)\]\(\.\./([^)]+)\)")
 CODE_OR_ESCAPE = re.compile(r"`[^`\n]+`|\\([<$])")
 
 
@@ -42,9 +42,11 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     files.append(File.generated(config, "index.md", content=moved))
 
 
-def on_page_markdown(markdown: str, **_others: object) -> str:
+def on_page_markdown(markdown: str, page: Page, **_others: object) -> str:
     """Name the files of the source, which the site lacks, and undo the escapes that only GitHub's Markdown knows."""
-    named = LINK_TO_SOURCE.sub(r'<span title="In the source: \2">\1</span>', markdown)
+    to_checkout = re.escape("../" * len(Path(page.file.src_uri).parts))
+    link_to_source = re.compile(rf"\[([^\]]+)\]\({to_checkout}([^)]+)\)")
+    named = link_to_source.sub(r'<span title="In the source: \2">\1</span>', markdown)
     return CODE_OR_ESCAPE.sub(
         lambda match: escape(match[1]) if match[1] else match[0].replace(r"\|", "|"), named
     )

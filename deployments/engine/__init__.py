@@ -1,1 +1,1 @@
-"""The engine, which decides what each deployment does next. See docs/engine.md."""
+"""The engine, which decides what each deployment does next. See docs/development/engine.md."""

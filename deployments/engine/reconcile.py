@@ -1,7 +1,7 @@
 """Computes the plan of a deployment's next step from its facts.
 
 This is pure: it reads no database and no clock. It depends on the current state, never on events, so it may run at
-any time and any number of times. docs/engine.md lists its six invariants.
+any time and any number of times. docs/development/engine.md lists its six invariants.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ IN_SERVICE = models.Q(status__in=states.UNFINISHED, desired=Desired.RUN) | ASLEE
 class Deployment(Recorded):
     """A submitted ensemble. Its id, name, owner and timeline stay the same across updates.
 
-    `version` and `desired` hold the desired state. The engine derives `status` (docs/engine.md).
+    `version` and `desired` hold the desired state. The engine derives `status` (docs/development/engine.md).
     """
 
     not_recorded = (

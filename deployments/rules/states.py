@@ -1,4 +1,4 @@
-"""The states of deployments, allocations and parts, and the wishes for them. docs/engine.md has the diagrams."""
+"""The states of deployments, allocations and parts, and the wishes for them. docs/development/engine.md has the diagrams."""
 
 from __future__ import annotations
 

@@ -18,13 +18,13 @@ from devtools.references.upgrade import upgrade_page
 def references() -> dict[str, str]:
     """Return the text of each generated file by its name in `docs/`."""
     return {
-        "commands.md": commands_page(),
-        "compose-members.md": compose_page(),
-        "ensemble-members.md": ensemble_page(),
-        "environment.md": environment_page(),
-        "limit-numbers.md": limits_page(),
-        "notice-kinds.md": notices_page(),
-        "retention.md": retention_page(),
-        "upgrade-steps.md": upgrade_page(),
+        "reference/commands.md": commands_page(),
+        "reference/compose-fields.md": compose_page(),
+        "reference/ensemble-fields.md": ensemble_page(),
+        "reference/environment.md": environment_page(),
+        "reference/numeric-limits.md": limits_page(),
+        "reference/notification-types.md": notices_page(),
+        "operating/retention.md": retention_page(),
+        "operating/upgrade-steps.md": upgrade_page(),
         "ensemble.schema.json": json.dumps(ensemble_schema(), indent=2) + "\n",
     }

@@ -12,7 +12,7 @@ INTRODUCTION = """\
 
 `python manage.py manual` generates this page. [Compose files](compose.md) has the rules that hold for all members.
 
-*Same* means as in Compose. *Owner* means the same once the node's owner [allows](machine.md#allowances) it. A member
+*Same* means as in Compose. *Owner* means the same once the node's owner [allows](../operating/machines.md#allowances) it. A member
 that is *not carried* has no effect, and `deploy` lists it."""
 
 

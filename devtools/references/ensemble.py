@@ -12,7 +12,7 @@ from devtools.references.tables import page, table
 INTRODUCTION = """\
 # Members of an ensemble
 
-`python manage.py manual` generates this page from the [schema](ensemble.schema.json). [Ensembles](ensembles.md) has the
+`python manage.py manual` generates this page from the [schema](../ensemble.schema.json). [Ensembles](ensembles.md) has the
 rules. A duration is a text such as `10s`, `1m30s` or `2d`; a bare number is in nanoseconds."""
 # The schema ends the description of every duration with these words.
 DURATION = ", such as 30s; a bare number is nanoseconds"

@@ -8,7 +8,7 @@ from devtools.references.variables import GROUPS, Variable
 INTRODUCTION = """\
 # Environment variables
 
-These are the settings that an operator may want to change. A site reads them when it starts; [Settings](settings.md)
+These are the settings that an operator may want to change. A site reads them when it starts; [Settings](../operating/settings.md)
 says where to write them. `python manage.py manual` generates this page.
 
 A name that ends in `_S` takes seconds, and one that ends in `_BYTES` takes bytes. `DATABASE_URL_FILE`, `REDIS_URL_FILE`

@@ -8,8 +8,8 @@ from node.notice.rules.kinds import NOTICE_KIND_INFO, Kind, Way, is_kind_enabled
 INTRODUCTION = """\
 # When a notice is sent
 
-`python manage.py manual` generates this page. [Notices](notices.md) says how they reach you, and
-[what stays quiet](notices.md#what-stays-quiet)."""
+`python manage.py manual` generates this page. [Notices](notifications.md) says how they reach you, and
+[what stays quiet](notifications.md#what-stays-quiet)."""
 CERTIFICATES = """\
 The site reads its own certificate, and connects to its https address to read that of the proxy.
 `DMS_CERTIFICATE_ANSWER_S=0` turns the connection off."""

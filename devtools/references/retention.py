@@ -25,7 +25,7 @@ INTRODUCTION = """\
 # Retention: how long data is kept
 
 An ended deployment stays for {deployment}, with its versions and its timeline. `DMS_DEPLOYMENT_KEPT_S=0` keeps it until
-you delete it. [Environment variables](environment.md) has the times of logs, results, uploaded files and images.
+you delete it. [Environment variables](../reference/environment.md) has the times of logs, results, uploaded files and images.
 
 The worker deletes expired rows once an hour (`DMS_RETENTION_SWEEP_S`). SQLite's file does not shrink, but reuses the
 space. Run `VACUUM` while the site is down if the file was once much larger. `python manage.py manual` generates this

@@ -16,27 +16,39 @@ class Variable(NamedTuple):
 V = Variable
 GROUPS: dict[str, list[Variable]] = {
     "The site": [
-        V("DMS_HOME", "the [folder with all data](install.md#the-home)", "`~/.dms`"),
+        V("DMS_HOME", "the [folder with all data](../operating/install.md#the-home)", "`~/.dms`"),
         V("DMS_SITE_NAME", "the name of a new site", "the host name"),
         V("DMS_PORT", "the port; 0 chooses a free one and keeps it", "the last one, otherwise 8765"),
         V("DMS_PASSPHRASE", "the passphrase of the keystore", "`secrets/passphrase`"),
         V("DMS_SECRET_KEY", "Django's secret key", "`secrets/django`"),
-        V("DMS_WEB_PROCESSES", "the [web processes](processes.md#more-processes) of `./dms up`, up to 64"),
+        V(
+            "DMS_WEB_PROCESSES",
+            "the [web processes](../operating/processes.md#more-processes) of `./dms up`, up to 64",
+        ),
         V("DMS_WORKER_PROCESSES", "its workers, up to 64"),
         V("DMS_READY_TIMEOUT_S", "A start fails after this time without progress."),
         V("DMS_HOME_MIN_FREE_BYTES", "With less free disk, the node takes no new work."),
-        V("DMS_STORAGE_ANSWER_S", "The [site's storage](site-storage.md) counts as silent after this time."),
+        V(
+            "DMS_STORAGE_ANSWER_S",
+            "The [site's storage](../operating/high-availability.md#the-sites-storage) counts as silent after this time.",
+        ),
     ],
     "Address and TLS": [
         V(
             "DMS_PUBLIC_URL",
-            "the address [behind a proxy](install.md#behind-a-proxy-with-tls); "
+            "the address [behind a proxy](../operating/install.md#behind-a-proxy-with-tls); "
             "`https://` turns on secure cookies, HSTS and redirects",
         ),
-        V("DMS_APPS_DOMAIN", "the domain below which [services have names](open.md#names-for-services)"),
+        V(
+            "DMS_APPS_DOMAIN",
+            "the domain below which [services have names](ports-and-domains.md#names-for-services)",
+        ),
         V("DMS_ALLOWED_HOSTS", "further host names, separated by commas"),
         V("DMS_TRUSTED_PROXIES", "proxies whose `X-Forwarded-For` the site believes", "`127.0.0.1,::1`"),
-        V("DMS_TLS", "`self`: listen with the [site's own certificate](joining.md#addresses-and-tls)"),
+        V(
+            "DMS_TLS",
+            "`self`: listen with the [site's own certificate](../operating/pooling.md#addresses-and-tls)",
+        ),
         V("DMS_HSTS_S", "how long browsers insist on https; 0 turns HSTS off", "a year"),
         V("DMS_HSTS_SUBDOMAINS", "`1` extends HSTS to all subdomains, which is hard to undo", "off"),
         V("DMS_HSTS_PRELOAD", "`1` allows preloading, which is hard to undo", "off"),
@@ -50,7 +62,7 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_FAILOVER",
-            "`1` makes [leases](hosts.md#times) long enough for a failover of the database",
+            "`1` makes [leases](../operating/high-availability.md#times) long enough for a failover of the database",
             "`1` under `up` and `worker` with several hosts, or several servers in `DATABASE_URL`",
         ),
         V("REDIS_URL", "another broker; `rediss://..?ssl_ca_certs=FILE` uses TLS", "the site's own Redis"),
@@ -59,7 +71,7 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_WORKER_REDIS_URL", "the broker's address for worker nodes", "`REDIS_URL`"),
     ],
     "Backups": [
-        V("DMS_BACKUP_PROOF_S", "the time between two [proofs](backup.md#the-proof)"),
+        V("DMS_BACKUP_PROOF_S", "the time between two [proofs](../operating/backup.md#the-proof)"),
         V("DMS_BACKUP_PROOF_BYTES", "A proof restores volumes up to this size together."),
         V("DMS_BACKUP_RECENT_S", "Younger backups stay whatever the keep rules say."),
         V("DMS_BACKUP_LATE_S", "A backup that has not ended so long after its time is overdue."),
@@ -78,12 +90,15 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_EMAIL_FROM", "the sender", "`dms@` and the site's host"),
     ],
     "Login": [
-        V("DMS_OIDC_ISSUER", "the address of an [identity provider](people.md#identity-provider)"),
+        V(
+            "DMS_OIDC_ISSUER",
+            "the address of an [identity provider](../operating/users.md#identity-provider)",
+        ),
         V("DMS_OIDC_CLIENT_ID", "the site's id at the provider"),
         V("DMS_OIDC_CLIENT_SECRET", "its secret"),
         V("DMS_OIDC_NAME", "the provider's name on the login page", "single sign-on"),
         V("DMS_OIDC_SCOPE", "Some providers send groups only for one more word.", "`openid profile email`"),
-        V("DMS_OIDC_GROUPS", "[roles and teams by group](people.md#groups-of-the-provider)"),
+        V("DMS_OIDC_GROUPS", "[roles and teams by group](../operating/users.md#groups-of-the-provider)"),
         V("DMS_OIDC_GROUPS_CLAIM", "the claim with the groups", "`groups`"),
         V(
             "DMS_OIDC_OMITS_EMPTY_GROUPS",
@@ -96,43 +111,54 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_LOGINS_PER_MINUTE_OF_ADDRESS", "Raise it if a whole class shares one IP address."),
     ],
     "Workloads": [
-        V("DOCKER_HOST", "the [container engine](container-engines.md)", "`/var/run/docker.sock`"),
+        V(
+            "DOCKER_HOST",
+            "the [container engine](../operating/container-engines.md)",
+            "`/var/run/docker.sock`",
+        ),
         V("DMS_REGISTRY_LOGIN_FOR_PEERS", "`1`: work of other sites may use your `docker login`", "off"),
         V(
             "DMS_GUEST_REGISTRIES",
-            "[private registries](container-engines.md#images-and-registries) for other sites",
+            "[private registries](../operating/container-engines.md#images-and-registries) for other sites",
         ),
         V(
             "DMS_FIREWALL",
-            "`off`: the node has no [firewall](firewall.md), and guests reach what the machine reaches",
+            "`off`: the node has no [firewall](../operating/firewall.md), and guests reach what the machine reaches",
             "on",
         ),
         V(
             "DMS_DOWNLOAD_HOSTS",
             "private hosts for [downloads](files.md#from-the-web) and webhooks, separated by commas",
         ),
-        V("DMS_HOOK_CALLS_BURST", "calls that one [hook](hooks.md) takes at once"),
+        V("DMS_HOOK_CALLS_BURST", "calls that one [hook](deploy-hooks.md) takes at once"),
         V(
             "DMS_PRIVATE_SUBNETS",
-            "the range for the [networks](container-networks.md#subnets) of deployments",
+            "the range for the [networks](networking.md#subnets) of deployments",
             "`10.216.0.0/13`",
         ),
         V(
             "DMS_DOCKER_SUBNETS",
-            "the range for [subnets that other sites choose](container-networks.md#which-subnets-a-node-accepts)",
+            "the range for [subnets that other sites choose](networking.md#which-subnets-a-node-accepts)",
             "`10.213.0.0/16`",
         ),
-        V("DMS_PORTS_BIND", "the address on which [public ports](machine.md#ports) listen", "all"),
+        V(
+            "DMS_PORTS_BIND",
+            "the address on which [public ports](../operating/machines.md#ports) listen",
+            "all",
+        ),
         V(
             "DMS_GPU_ROOT",
             "the folder below which the node looks for the files of GPU drivers; for simulations",
             "/",
         ),
-        V("DMS_GEOIP_MMDB", "a database with which the node finds its [location](machine.md#location)"),
+        V(
+            "DMS_GEOIP_MMDB",
+            "a database with which the node finds its [location](../operating/machines.md#location)",
+        ),
         V("DMS_ONBOARD_MAX_PERCENT", "the largest part of a machine that its node may offer"),
         V("DMS_CONTAINER_PIDS_MAX", "processes and threads of a container"),
         V("DMS_DEPLOYMENT_DEADLINE_S", "the usual time in which a deployment must run"),
-        V("DMS_IMAGE_BUILD_S", "the longest [build](build.md) of an image"),
+        V("DMS_IMAGE_BUILD_S", "the longest [build](builds.md) of an image"),
         V("DMS_QUEUE_WAIT_S", "the usual time for which a deployment may wait in the [queue](queue.md)"),
         V("DMS_QUEUE_PATIENCE_S", "After this wait, only short work may pass a queued deployment."),
         V("DMS_GPU_IDLE_S", "The holder of an idle [GPU](gpus.md#idle-gpus) gets a notice after this time."),
@@ -144,11 +170,14 @@ GROUPS: dict[str, list[Variable]] = {
             "DMS_GPU_OWNER_PERCENT",
             "From this load of other programs on, a card counts as used by its owner.",
         ),
-        V("DMS_SLEEP_CPU_PERCENT", "A container that uses so much of a core does not [sleep](sleep.md)."),
-        V("DMS_VISIT_WAKE_S", "A request waits so long for a service that [wakes](sleep.md#waking)."),
+        V(
+            "DMS_SLEEP_CPU_PERCENT",
+            "A container that uses so much of a core does not [sleep](autoscaling.md).",
+        ),
+        V("DMS_VISIT_WAKE_S", "A request waits so long for a service that [wakes](autoscaling.md#waking)."),
         V("DMS_VISIT_HELD_MAX", "So many requests wait for one port that wakes, in each web process."),
         V("DMS_BACKUP_PAUSE_S", "the longest [pause](volume-backups.md#databases) of a service for a backup"),
-        V("DMS_EXEC_IDLE_S", "An idle [terminal](terminal.md) ends after this time."),
+        V("DMS_EXEC_IDLE_S", "An idle [terminal](ssh.md) ends after this time."),
     ],
     "Sizes": [
         V("DMS_FILES_MAX_BYTES", "one [uploaded](files.md#upload) file or folder"),
@@ -163,25 +192,32 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_OPEN_CONNECTIONS_MAX", "connections to services"),
         V("DMS_LOG_FOLLOWERS_MAX", "followed logs"),
         V("DMS_QUEUE_MAX", "places in the queue"),
-        V("DMS_ARRAY_TASKS_MAX", "the tasks of one [array](arrays.md)"),
+        V("DMS_ARRAY_TASKS_MAX", "the tasks of one [array](job-arrays.md)"),
         V("DMS_ARRAY_TASKS_KEPT_MAX", "the tasks in all arrays of a person"),
         V("DMS_ARRAYS_RUNNING_MAX", "the running arrays of a person"),
         V("DMS_SCHEDULES_MAX_COUNT", "the schedules of one person"),
         V("DMS_SCHEDULE_EVERY_MIN_S", "the shortest interval of a schedule"),
     ],
     "Notices": [
-        V("DMS_APPRISE_SCHEMES", "the [schemes of Apprise](notices.md#apprise) that members may use", "none"),
+        V(
+            "DMS_APPRISE_SCHEMES",
+            "the [schemes of Apprise](notifications.md#apprise) that members may use",
+            "none",
+        ),
         V("DMS_NOTICE_TIMEOUT_S", "the time that a receiver has for its answer"),
-        V("DMS_NOTICE_RETRY_S", "the first [pause between tries](notices.md#delivery)"),
+        V("DMS_NOTICE_RETRY_S", "the first [pause between tries](notifications.md#delivery)"),
         V("DMS_NOTICE_RETRY_MAX_S", "the longest one"),
         V("DMS_NOTICE_PATIENCE_S", "The site gives a delivery up after this time."),
         V(
             "DMS_CERTIFICATE_ANSWER_S",
-            "0: do not [read the certificate](notice-kinds.md#for-an-operator) at the site's address",
+            "0: do not [read the certificate](notification-types.md#for-an-operator) at the site's address",
         ),
     ],
     "How long data stays": [
-        V("DMS_DEPLOYMENT_KEPT_S", "[ended deployments](retention.md); 0: until somebody deletes them"),
+        V(
+            "DMS_DEPLOYMENT_KEPT_S",
+            "[ended deployments](../operating/retention.md); 0: until somebody deletes them",
+        ),
         V("DMS_LOG_KEPT_S", "their logs and results"),
         V("DMS_SCHEDULE_RUNS_KEPT", "the runs of a [schedule](schedules.md#runs)"),
         V("DMS_FILES_KEPT_S", "uploads that nothing uses"),
@@ -189,12 +225,12 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_USAGE_KEPT_S", "usage by hour"),
         V("DMS_CHARGES_KEPT_S", "the meter of costs"),
         V("DMS_EVENT_RETENTION_S", "timelines of nodes"),
-        V("DMS_AUDIT_KEPT_S", "the [audit log](audit.md)"),
+        V("DMS_AUDIT_KEPT_S", "the [audit log](../operating/monitoring.md#the-audit-log-who-did-what)"),
     ],
     "Other machines and sites": [
         V(
             "DMS_ADVERTISE",
-            "the [addresses that other sites get](joining.md#addresses-and-tls); `none`: libp2p only. "
+            "the [addresses that other sites get](../operating/pooling.md#addresses-and-tls); `none`: libp2p only. "
             "On a worker node: the address of that machine",
             "the public address, otherwise where the site listens",
         ),
@@ -203,13 +239,26 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_PEER_PROXY_FROM_ENV", "`1`: reach other sites through `HTTPS_PROXY`", "off"),
         V("DMS_BID_WINDOW_S", "the longest wait for bids"),
         V("DMS_NODE_LOST_AFTER_S", "A silent node of this site counts as lost after this time."),
-        V("DMS_JOB_ORPHANED_S", "Guests are paused when their site is [offline](offline.md) for this time."),
-        V("DMS_JOB_LEASE_S", "Work that may move ends when it is cut off for this [time](across.md#leases)."),
+        V(
+            "DMS_JOB_ORPHANED_S",
+            "Guests are paused when their site is [offline](offline-machines.md) for this time.",
+        ),
+        V(
+            "DMS_JOB_LEASE_S",
+            "Work that may move ends when it is cut off for this [time](remote-deployments.md#leases).",
+        ),
         V("DMS_PART_LOST_S", "It is placed again after this time, which must be 8 s longer."),
-        V("DMS_DEADLINES", "`original`: [NuNet's deadlines](across.md#after-a-restart-of-the-orchestrator)"),
+        V(
+            "DMS_DEADLINES",
+            "`original`: [NuNet's deadlines](remote-deployments.md#after-a-restart-of-the-orchestrator)",
+        ),
     ],
     "libp2p": [
-        V("DMS_P2P", "`on`: start the [host](network.md) with the site; `off`: HTTPS only", "when needed"),
+        V(
+            "DMS_P2P",
+            "`on`: start the [host](networking.md#the-network-libp2p-between-sites) with the site; `off`: HTTPS only",
+            "when needed",
+        ),
         V("DMS_P2P_PORT", "If it is taken, the host chooses another port and keeps it."),
         V(
             "DMS_P2P_LISTEN",
@@ -231,7 +280,7 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_P2P_RELAY", "`off`: do not relay for others", "on"),
     ],
     "The site's own logs": [
-        V("DMS_LOG_LEVEL", "the [level](monitoring.md) at the start", "`INFO`"),
+        V("DMS_LOG_LEVEL", "the [level](../operating/monitoring.md) at the start", "`INFO`"),
         V("DMS_LOG_FORMAT", "`text` or `json`", "`json` under `./dms up`, otherwise `text`"),
         V("DMS_ACCESS_LOG", "any value: log every request", "off"),
     ],
@@ -239,6 +288,10 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_URL", "`--url` of every command", "the local site"),
         V("DMS_TOKEN", "`--token` of every command", "that of the local site"),
         V("DMS_IMPORT_PASSPHRASE", "the passphrase of a file for `./dms key import`", "the command asks"),
-        V("DMS_LEDGER_CLI", "the program of a [wallet](capabilities.md#hardware-wallets)", "`ledger-cli`"),
+        V(
+            "DMS_LEDGER_CLI",
+            "the program of a [wallet](../operating/capabilities.md#hardware-wallets)",
+            "`ledger-cli`",
+        ),
     ],
 }

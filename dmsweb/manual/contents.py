@@ -11,20 +11,10 @@ from capabilities.rules.product import ROOT
 
 DOCS = ROOT / "docs"
 CONTENTS = "contents"
-# The pages that have gone, and those that have their text now. Help leads from the old address to the new one.
-MOVED = {
-    "dashboard": "guide-pages",
-    "deployment-page": "guide-browser",
-    "stop-and-start": "guide-stop",
-    "tour-join": "guide-pool",
-    "tour-run": "guide-site",
-    "tour-work": "guide-browser",
-    "your-own-image": "guide-image",
-}
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
-# | [Title](name.md) | topic |
+# | [Title](folder/name.md) | topic |
 ROW = re.compile(r"^\| (.+) \| (.+) \|$", re.MULTILINE)
-LINK = re.compile(r"\[([^\]]+)\]\(([\w-]+)\.md\)")
+LINK = re.compile(r"\[([^\]]+)\]\(([\w/-]+)\.md\)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +62,7 @@ def find_chapter(name: str) -> Chapter | None:
 @cache
 def map_page_sources() -> dict[str, Path]:
     """Return the Markdown of each page by its name. Addresses are looked up here, and never joined to a path."""
-    return {path.stem: path for path in sorted(DOCS.glob("*.md"))}
+    return {path.relative_to(DOCS).with_suffix("").as_posix(): path for path in sorted(DOCS.rglob("*.md"))}
 
 
 @cache

@@ -5,6 +5,7 @@ A process does so when somebody first reads the page, so the manual needs no bui
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -67,7 +68,7 @@ def parse_manual_page(name: str, markdown: str) -> ManualPage:
     sections = tuple(_extract_sections(tokens))
     _label_cells(tokens)
     for token in tokens:
-        _relink(token.children or [])
+        _relink(token.children or [], posixpath.dirname(name))
     return ManualPage(name, SafeString(reader.renderer.render(tokens, reader.options, {})), sections)
 
 
@@ -113,27 +114,28 @@ def _label_cells(tokens: Sequence[Token]) -> None:
             column += 1
 
 
-def _relink(tokens: Sequence[Token]) -> None:
+def _relink(tokens: Sequence[Token], folder: str) -> None:
     """Lead links and pictures to their addresses in Help. A link to another file of the source names that file."""
     tag = "a"
     for token in tokens:
         if token.type == "image":
-            token.attrSet("src", _resolve_link(str(token.attrs["src"])))
+            token.attrSet("src", _resolve_link(str(token.attrs["src"]), folder))
         elif token.type == "link_open":
             target = str(token.attrs["href"])
-            address = _resolve_link(target)
+            address = _resolve_link(target, folder)
             token.tag = tag = "a" if address else "span"
             token.attrs = {"href": address} if address else {"title": f"In the source: {target.lstrip('./')}"}
         elif token.type == "link_close":
             token.tag = tag
 
 
-def _resolve_link(target: str) -> str:
-    """Return where a link of the Markdown leads in Help; empty if the site does not have that file."""
+def _resolve_link(target: str, folder: str) -> str:
+    """Return where a link of a page in `folder` leads in Help; empty if the site does not have that file."""
     parts = urlsplit(target)
-    name = parts.path.removesuffix(".md")
     if parts.scheme or not parts.path:
         return target
+    path = posixpath.normpath(posixpath.join(folder, parts.path))
+    name = path.removesuffix(".md")
     if name in map_page_sources():
         return reverse("help-page", args=[name], fragment=parts.fragment or None)
-    return reverse("help-file", args=[parts.path]) if parts.path in map_attachments() else ""
+    return reverse("help-file", args=[path]) if path in map_attachments() else ""

@@ -8,6 +8,6 @@ from dmsweb.manual import views
 
 urlpatterns = [
     path("", views.contents, name="help"),
-    path("<slug:name>/", views.page, name="help-page"),
     path("file/<path:name>", views.attachment, name="help-file"),
+    path("<path:name>/", views.page, name="help-page"),
 ]

@@ -10,8 +10,9 @@ from django.shortcuts import redirect, render
 from django.views.decorators.cache import cache_control
 from django.views.decorators.http import require_safe
 
-from dmsweb.manual.contents import MOVED, find_chapter, load_chapters, map_attachments, map_page_sources
+from dmsweb.manual.contents import find_chapter, load_chapters, map_attachments, map_page_sources
 from dmsweb.manual.pages import load_manual_page
+from dmsweb.manual.redirects import REDIRECTS
 from dmsweb.manual.search import search_manual
 
 HITS_SHOWN = 30
@@ -34,8 +35,8 @@ def contents(request: HttpRequest) -> HttpResponse:
 @login_required
 def page(request: HttpRequest, name: str) -> HttpResponse:
     """Show one page, beside its sections and the other pages of its chapter."""
-    if name in MOVED:
-        return redirect("help-page", MOVED[name], permanent=True)
+    if name in REDIRECTS:
+        return redirect("help-page", REDIRECTS[name], permanent=True)
     if name not in map_page_sources():
         raise Http404("the manual has no such page")
     return render(

@@ -78,7 +78,7 @@ def invite_worker_node(
             status=409,
             hint="start it with "
             + " and ".join(hint for _, hint in shared_services["faults"])
-            + " (docs/several-machines.md)",
+            + " (docs/operating/worker-nodes.md)",
         )
     if name and Node.known.filter(name=name).exists():
         raise Refusal(

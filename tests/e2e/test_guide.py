@@ -14,7 +14,7 @@ from tests.support.guide import Typed, guide_pages, steps_of
 from tests.support.require import ROOT
 from tests.support.site import Site
 
-TROUBLESHOOTING = (ROOT / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
+TROUBLESHOOTING = (ROOT / "docs/guide/troubleshooting.md").read_text(encoding="utf-8")
 WELL = {"image": "dms.local/base:1", "command": "sleep 600", "init": True}
 # The words of the page, and a service that earns them.
 BROKEN: dict[str, dict[str, object]] = {

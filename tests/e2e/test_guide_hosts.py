@@ -24,7 +24,7 @@ BUCKET = "import minio, sys; minio.Minio(sys.argv[1], *sys.argv[2:], secure=Fals
 
 def blocks(machine, s3):
     """Return the page's blocks of commands, with what its reader fills in on this machine."""
-    text = (ROOT / "docs" / "guide-hosts.md").read_text()
+    text = (ROOT / "docs/guide/high-availability.md").read_text()
     filled = {
         "ADDRESS=10.0.0.1": f"ADDRESS={machine.address}",
         "10.0.0": NETWORK,

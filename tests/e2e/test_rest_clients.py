@@ -24,7 +24,7 @@ pytestmark = pytest.mark.timeout(600)
 
 def train_as_in_the_manual(site: Site, machine: str, folder: Path) -> None:
     require("jq")
-    section = (ROOT / "docs" / "api.md").read_text().partition("## Train a project folder")[2]
+    section = (ROOT / "docs/reference/rest-api.md").read_text().partition("## Train a project folder")[2]
     (_, compose), (_, script) = FENCED.findall(section)[:2]
     assert len(re.findall(r"\bapi ", script)) <= 5
     # More than any other request may have.

@@ -1,4 +1,4 @@
-"""A test-bed of real sites in namespaces, made by `./dms testbed up`; see docs/testbed.md.
+"""A test-bed of real sites in namespaces, made by `./dms testbed up`; see docs/development/testbed.md.
 
     def test_something(testbed: Bed):
         one, two, three = testbed.sites

@@ -21,7 +21,7 @@ from tests.support.guide import guide_pages, steps_of
 from tests.support.require import ROOT
 
 ROOMS = ("workers", "deployments", "node", "capabilities", "dmsweb")
-PAGES = sorted([*ROOT.glob("*.md"), ROOT / "bench" / "README.md", *(ROOT / "docs").glob("*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), ROOT / "bench" / "README.md", *(ROOT / "docs").rglob("*.md")])
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#{1,6} +(.+?) *#*$", re.MULTILINE)
 BLOCK = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
@@ -92,7 +92,7 @@ def test_the_readme_has_at_most_fifteen_links() -> None:
 
 
 def test_the_glossary_has_twenty_words() -> None:
-    assert (ROOT / "docs" / "glossary.md").read_text(encoding="utf-8").count("\n| ") == 1 + 20
+    assert (ROOT / "docs/guide/glossary.md").read_text(encoding="utf-8").count("\n| ") == 1 + 20
 
 
 def test_the_guide_has_examples_and_teaches_one_verb_for_each_job() -> None:
@@ -105,11 +105,11 @@ def test_the_guide_has_examples_and_teaches_one_verb_for_each_job() -> None:
 def test_the_generated_files_are_those_of_the_code(tmp_path: Path) -> None:
     # Commands are listed in the order of their imports, which other tests have changed in this process.
     subprocess.run([sys.executable, ROOT / "manage.py", "manual", "--folder", tmp_path], check=True)
-    assert (tmp_path / "commands.md").exists()
+    assert (tmp_path / "reference/commands.md").exists()
     stale = [
         path.name
-        for path in tmp_path.iterdir()
-        if path.read_bytes() != (ROOT / "docs" / path.name).read_bytes()
+        for path in tmp_path.rglob("*.*")
+        if path.read_bytes() != (ROOT / "docs" / path.relative_to(tmp_path)).read_bytes()
     ]
     assert stale == [], "make them again: python manage.py manual"
 

@@ -1,4 +1,4 @@
-"""Whoever has read docs/architecture.md finds a file: the page names every topic, and behaviors lie where it says."""
+"""Whoever has read docs/development/architecture.md finds a file: the page names every topic, and behaviors lie where it says."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from node.actors.registry import REGISTRY
 from tests.support.require import ROOT
 
 ROOMS = ("workers", "deployments", "node", "capabilities", "dmsweb")
-PAGE = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
-GUIDE = (ROOT / "docs" / "development.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/development/architecture.md").read_text(encoding="utf-8")
+GUIDE = (ROOT / "docs/development/contributing.md").read_text(encoding="utf-8")
 # | `/dms/deployment`, `/dms/ensemble` | `deployments/remote` |
 ROW = re.compile(r"^\| ((?:`/[^`]+`(?:, )?)+) \| `([^`]+)` \|$", re.MULTILINE)
 FOLDERS = {path: folder for paths, folder in ROW.findall(GUIDE) for path in re.findall(r"`([^`]+)`", paths)}

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 PRIVATE = re.compile(r"(?:self\.|super\(\)\.|def )(_[a-z]\w*)")
 # Django's manual has these.
 DOCUMENTED = {"_db", "_meta", "_open", "_save", "_state"}
-# docs/development.md has the reason for each.
+# docs/development/contributing.md has the reason for each.
 EXCEPTIONS = {
     "workers/p2p/loop/broadcasts/reader.py",
     "workers/p2p/loop/connections/hole_punching.py",

@@ -32,7 +32,7 @@ def words(markup: str) -> list[str]:
 
 
 def test_the_pages_have_the_order_of_help(built: Path) -> None:
-    listed = re.findall(r'class="reference internal" href="([\w-]+)/"', (built / "index.html").read_text())
+    listed = re.findall(r'class="reference internal" href="([\w/-]+)/"', (built / "index.html").read_text())
     assert listed == [CONTENTS, *(entry.name for chapter in load_chapters() for entry in chapter.entries)]
 
 
@@ -46,7 +46,9 @@ def test_each_page_has_the_words_that_it_has_in_help(built: Path) -> None:
 
 def test_the_search_knows_the_sections(built: Path) -> None:
     index = json.loads((built / "search" / "search_index.json").read_text("utf-8"))
-    assert {one["location"]: one["title"] for one in index["docs"]}["queue/#fair-turns"] == "Fair turns"
+    assert {one["location"]: one["title"] for one in index["docs"]}[
+        "reference/queue/#fair-turns"
+    ] == "Fair turns"
 
 
 def test_the_site_loads_nothing_from_another_host(built: Path) -> None:

@@ -1,6 +1,6 @@
 """Threads beside Celery's pool, for what holds a connection open or must go on without the broker.
 
-`docs/runtime.md` lists them. Everything else is a task.
+`docs/development/runtime.md` lists them. Everything else is a task.
 """
 
 from __future__ import annotations

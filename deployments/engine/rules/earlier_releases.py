@@ -3,7 +3,7 @@
 `DeploymentFacts.is_prepared` and `engine/update_fit.py` do so, too.
 
 Such a site cannot change a part: it commits, starts, leases and stops all of it at once, and prepares nothing. As an
-orchestrator it expects the same of its provider. docs/upgrade.md calls such legacy parts and jobs *whole*.
+orchestrator it expects the same of its provider. docs/operating/upgrade.md calls such legacy parts and jobs *whole*.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Derives the phase of an instance from its desired state and reported status. docs/engine.md has the table."""
+"""Derives the phase of an instance from its desired state and reported status. docs/development/engine.md has the table."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The members of the compose specification, by the part of the file in which they are.
 
-docs/compose-members.md says for each what becomes of it. Everything else in a compose file is a mistake.
+docs/reference/compose-fields.md says for each what becomes of it. Everything else in a compose file is a mistake.
 """
 
 from __future__ import annotations

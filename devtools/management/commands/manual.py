@@ -25,5 +25,6 @@ class Command(BaseCommand):
         """Write each file, and name it."""
         for name, text in references().items():
             path = options["folder"] / name
+            path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text, encoding="utf-8")
             self.stdout.write(f"wrote {path}")

@@ -1,4 +1,4 @@
-"""A command in an allocation, for a program with an event loop (docs/terminal.md describes the messages)."""
+"""A command in an allocation, for a program with an event loop (docs/reference/ssh.md describes the messages)."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from dmsweb.launch.processes import table
 
 NAME = "upgrade"
 NOTE = ("run", "upgraded.json")
-PAGE = "docs/upgrade-steps.md"
+PAGE = "docs/operating/upgrade-steps.md"
 COST = "this release treats that differently"
 NAMES_SHOWN = 5
 

@@ -216,7 +216,7 @@ TEAM_D: deployments/<str:pk>/files/
 TEAM_D: deployments/<owner:owner>/<str:name>/change/ deployments/<owner:owner>/<str:name>/rollback/<int:number>/
 OP: deployments/<owner:owner>/<str:name>/move/
 V: open/<str:name>/
-V: help/ help/<slug:name>/ help/file/<path:name>
+V: help/ help/<path:name>/ help/file/<path:name>
 V: client/
 EVERYBODY: tls/allowed client/<str:filename>
 TEAM_D: deployments/<str:pk>/publish/<str:allocation>/<int:port>/

@@ -48,7 +48,7 @@ from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 START = datetime(2026, 1, 1, tzinfo=timezone.get_default_timezone())
-DOCS = Path(settings.BASE_DIR) / "docs" / "retention.md"
+DOCS = Path(settings.BASE_DIR) / "docs/operating/retention.md"
 
 
 def all_models() -> list[type[models.Model]]:

@@ -252,7 +252,7 @@ def test_the_advice_for_namespaces_changes_only_what_forbids_them(
 def test_the_manual_has_the_profile_that_doctor_gives() -> None:
     assert (
         f"'{namespaces.format_apparmor_profile(Path('/usr/bin/bwrap'))}'"
-        in (ROOT / "docs/machine.md").read_text()
+        in (ROOT / "docs/operating/machines.md").read_text()
     )
 
 

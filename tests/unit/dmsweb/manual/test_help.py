@@ -10,8 +10,9 @@ from urllib.parse import urlsplit
 import pytest
 from django.urls import resolve
 
-from dmsweb.manual.contents import CONTENTS, MOVED, load_chapters, map_attachments, map_page_sources
+from dmsweb.manual.contents import CONTENTS, load_chapters, map_attachments, map_page_sources
 from dmsweb.manual.pages import load_manual_page, parse_manual_page
+from dmsweb.manual.redirects import REDIRECTS
 from dmsweb.manual.search import search_manual
 from tests.support.require import ROOT
 from tests.unit.dmsweb.conftest import People
@@ -37,8 +38,8 @@ def test_every_link_and_picture_in_help_leads_somewhere() -> None:
 
 def test_a_person_gets_from_the_contents_to_a_page_and_its_picture(people: People) -> None:
     bob = people.client("bob")
-    assert 'href="/help/capabilities/"' in bob.get("/help/").text
-    page = bob.get("/help/capabilities/")
+    assert 'href="/help/operating/capabilities/"' in bob.get("/help/").text
+    page = bob.get("/help/operating/capabilities/")
     assert '<h2 id="tokens-and-chains">' in page.text
     assert 'src="/help/file/pictures/chain.svg"' in page.text
     assert "unsafe" not in page["Content-Security-Policy"]
@@ -48,13 +49,15 @@ def test_a_person_gets_from_the_contents_to_a_page_and_its_picture(people: Peopl
 
 def test_the_address_of_a_page_that_has_gone_leads_on(people: People) -> None:
     bob = people.client("bob")
-    assert MOVED.keys().isdisjoint(map_page_sources())
-    for former, present in MOVED.items():
+    assert REDIRECTS.keys().isdisjoint(map_page_sources())
+    for former, present in REDIRECTS.items():
         answer = bob.get(f"/help/{former}/", follow=True)
         assert (answer.redirect_chain, answer.status_code) == ([(f"/help/{present}/", 301)], 200)
 
 
-@pytest.mark.parametrize("path", ["nothing/", "file/nothing.png", "file/../pyproject.toml", "file/queue.md"])
+@pytest.mark.parametrize(
+    "path", ["nothing/", "file/nothing.png", "file/../pyproject.toml", "file/reference/queue.md"]
+)
 def test_help_has_no_other_files(people: People, path: str) -> None:
     assert people.client("bob").get(f"/help/{path}").status_code == 404
 
@@ -62,7 +65,7 @@ def test_help_has_no_other_files(people: People, path: str) -> None:
 def test_the_search_leads_to_the_section_and_marks_the_word(people: People) -> None:
     bob = people.client("bob")
     hits = bob.get("/help/", {"words": "Fair TURNS"}).text.partition('id="hits"')[2]
-    assert re.findall(r'href="([^"]+)"', hits)[0] == "/help/queue/#fair-turns"
+    assert re.findall(r'href="([^"]+)"', hits)[0] == "/help/reference/queue/#fair-turns"
     assert "<mark>turns</mark>" in hits
     nothing = bob.get("/help/", {"words": "<b>xyzzy"}).text
     assert "Nothing has all of “&lt;b&gt;xyzzy”" in nothing
@@ -77,7 +80,7 @@ def test_a_word_in_a_heading_counts_more_than_many_in_a_text() -> None:
 
 
 def test_any_piece_of_a_section_finds_that_section() -> None:
-    chance, page = random.Random(36), load_manual_page("ensembles")
+    chance, page = random.Random(36), load_manual_page("reference/ensembles")
     for _ in range(100):
         section = chance.choice([one for one in page.sections if len(one.text) > 40])
         start = chance.randrange(len(section.text) - 20)

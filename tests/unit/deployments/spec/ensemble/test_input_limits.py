@@ -23,7 +23,7 @@ from workers.executors.docker.rules.dockerfile import DockerfileError, list_requ
 MANUAL = {
     what: int(most.replace(",", ""))
     for most, what in re.findall(
-        r"(?m)^\| ([0-9,]+) \| (.+?) \|", (ROOT / "docs" / "limit-numbers.md").read_text()
+        r"(?m)^\| ([0-9,]+) \| (.+?) \|", (ROOT / "docs/reference/numeric-limits.md").read_text()
     )
 }
 DOCKER = {"type": "docker", "image": "x"}

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 
 HOME = Path(__file__).resolve().parents[5]
 EXAMPLES = sorted((HOME / "examples").glob("*.yaml"))
-PAGE = (HOME / "docs" / "ensemble-members.md").read_text()
+PAGE = (HOME / "docs/reference/ensemble-fields.md").read_text()
 SCHEMA = ensemble_schema()
 
 
@@ -31,7 +31,7 @@ def test_schema_is_a_schema():
 
 
 def table_of_the_page(heading: str) -> list[list[str]]:
-    """Return the cells of the rows of the table under a heading of docs/ensemble-members.md."""
+    """Return the cells of the rows of the table under a heading of docs/reference/ensemble-fields.md."""
     section = re.split(rf"^#+ {heading}$", PAGE, flags=re.MULTILINE)[1].split("\n#")[0]
     lines = [line for line in section.splitlines() if line.startswith("| ")]
     return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines[1:]]

@@ -1,4 +1,4 @@
-"""docs/compose-members.md says what becomes of every member of the compose specification, and the code does it."""
+"""docs/reference/compose-fields.md says what becomes of every member of the compose specification, and the code does it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import yaml
 from deployments.spec.translate import compose_fields, translate_compose
 from tests.support.require import ROOT
 
-PAGE = (ROOT / "docs" / "compose-members.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/reference/compose-fields.md").read_text(encoding="utf-8")
 ROW = re.compile(r"^\| ((?:`\w+`(?:, )?)+) \| (same|differs|owner|not carried) \|(.*)\|$", re.MULTILINE)
 # A usual value of each member. Where the page says `differs`, it is one that makes a difference.
 SERVICE = {
