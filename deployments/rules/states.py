@@ -1,4 +1,4 @@
-"""The states of deployments, allocations and parts, and the wishes for them. docs/development/engine.md has the diagrams."""
+"""The actual and desired states of deployments, allocations and parts. docs/development/engine.md has the diagrams."""
 
 from __future__ import annotations
 

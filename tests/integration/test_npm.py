@@ -1,4 +1,4 @@
-"""The browser libraries are installed for a user without a home, too: a service's, as docs/operating/install.md makes it."""
+"""The browser libraries are installed for a user without a home, too, such as that of the systemd service."""
 
 from __future__ import annotations
 

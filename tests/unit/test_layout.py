@@ -1,4 +1,4 @@
-"""Whoever has read docs/development/architecture.md finds a file: the page names every topic, and behaviors lie where it says."""
+"""docs/development/architecture.md names every topic, and behaviors lie where it says."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ class ExecOptions(Message):
     files: Act = Field(
         "",
         alias="Files",
-        description="Run nothing: work on files, and `Command` has a path. docs/reference/files.md describes what is possible.",
+        description="Run nothing: work on files, and `Command` has a path. See docs/reference/files.md.",
     )
 
     @field_validator("command")

@@ -1,4 +1,4 @@
-"""Derives the phase of an instance from its desired state and reported status. docs/development/engine.md has the table."""
+"""Derives the phase of an instance from its desired state and reported status. See docs/development/engine.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The six rules of docs/development/engine.md. They judge by facts and by what really runs, never by the reasons of a plan."""
+"""The six rules of docs/development/engine.md. They judge by facts and what really runs, never by a plan's reasons."""
 
 from __future__ import annotations
 

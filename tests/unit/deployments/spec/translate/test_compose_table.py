@@ -1,4 +1,4 @@
-"""docs/reference/compose-fields.md says what becomes of every member of the compose specification, and the code does it."""
+"""docs/reference/compose-fields.md says what becomes of every field of a compose file, and the code does it."""
 
 from __future__ import annotations
 
