@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from django.db.models import Exists, OuterRef, Q, QuerySet
+from django.db.models import Exists, OuterRef, Q, QuerySet, Subquery
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.snapshot import read_in_groups
 from capabilities.services import authorize, can_see_all_deployments, get_scoped_deployment_id
 from node.hosts.rules.lease import get_own_leader_term
 from node.machine.rules.gpus import Gpu
@@ -122,19 +124,32 @@ def get_local_node_ids() -> tuple[UUID, str]:
 _IDS: dict[str, tuple[UUID, str]] = {}
 
 
-def find_latest_usage_sample(node: Node) -> UsageSample | None:
-    """Return the newest usage sample of the node."""
-    return UsageSample.objects.filter(node=node).order_by("-at").first()
+def _load_latest_usage_samples(nodes: Sequence[Node]) -> list[UsageSample | None]:
+    newest = UsageSample.objects.filter(node=OuterRef("pk")).order_by("-at").values("pk")[:1]
+    keys = Node.known.filter(pk__in=[node.pk for node in nodes]).values(sample=Subquery(newest))
+    samples = {sample.node_id: sample for sample in UsageSample.objects.filter(pk__in=keys)}
+    return [samples.get(node.pk) for node in nodes]
 
 
-def compute_cpu_busy_fraction(node: Node, now: datetime) -> float | None:
-    """Return how busy the machine's cores are, from 0 to 1, with all its programs; None before the first measurement.
+find_latest_usage_sample = read_in_groups(_load_latest_usage_samples)
+
+
+def compute_cpu_busy_fractions(nodes: Sequence[Node], now: datetime) -> list[float | None]:
+    """Return how busy each machine's cores are, from 0 to 1, with all its programs; None before the first measurement.
 
     The result is the higher of the newest sample and the mean of the last `cpu_sustained_s`. So a machine that is
     busy now ranks below an idle one, and so does one that is idle only for a moment.
     """
-    samples = UsageSample.objects.filter(node=node, at__gt=now - timedelta(seconds=NUMBERS.cpu_sustained_s))
-    recent = list(samples.order_by("-at").values_list("cpu_percent", flat=True))
+    samples = UsageSample.objects.filter(
+        node__in=nodes, at__gt=now - timedelta(seconds=NUMBERS.cpu_sustained_s)
+    )
+    recent: dict[UUID, list[float]] = {node.pk: [] for node in nodes}
+    for node_id, percent in samples.order_by("-at").values_list("node", "cpu_percent"):
+        recent[node_id].append(percent)
+    return [_compute_busy_fraction(node, recent[node.pk]) for node in nodes]
+
+
+def _compute_busy_fraction(node: Node, recent: Sequence[float]) -> float | None:
     if not recent:
         sample = find_latest_usage_sample(node)
         recent = [sample.cpu_percent] if sample else []

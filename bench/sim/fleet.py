@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from uuid import UUID
 
 from django.utils import timezone
@@ -11,12 +12,10 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from deployments.lifecycle.allocation.rules.assignments import (
-    DesiredAction,
     EndedReport,
     ExecutionEnd,
     StartedReport,
 )
-from deployments.lifecycle.allocation.services.assignments import list_node_assignments
 from deployments.lifecycle.allocation.services.reports import store_instance_reports
 from deployments.models import Allocation
 from deployments.rules.failures import Cause
@@ -39,19 +38,33 @@ class Fleet:
         self._beat()
 
     def answer(self) -> bool:
-        """Let each node that has work do it. Return False if none has any."""
+        """Start and end all due tasks. Return False if there are none.
+
+        Real nodes have processors of their own. These share the site's, so they store their reports together. Each
+        still sends its own message to the engine.
+        """
         self._beat()
         pending = Allocation.objects.filter(status=Allocation.Status.PENDING).exclude(execution_id="")
-        busy = set(pending.order_by().values_list("node", flat=True))
-        for node_id in busy:
-            _run(node_id)
-            self._beat()
-        return bool(busy)
+        if not (due := list(pending.order_by().values_list("pk", "deployment", "node"))):
+            return False
+        now = timezone.now()
+        store_instance_reports(
+            [StartedReport(key=key, deployment_id=task, attempt=1, at=now) for key, task, _ in due]
+        )
+        store_instance_reports(
+            [EndedReport(key=key, deployment_id=task, attempt=1, ending=DONE) for key, task, _ in due]
+        )
+        tasks_by_node = defaultdict[UUID, list[str]](list)
+        for _, task, node_id in due:
+            tasks_by_node[node_id].append(task)
+        for tasks in tasks_by_node.values():
+            enqueue_now(ADVANCE_TASK, *tasks, queue="orchestrator")
+        return True
 
     def _beat(self) -> None:
         if time.monotonic() - self._beaten_at > BEAT_S:
             self._beaten_at = time.monotonic()
-            Node.objects.filter(pk__in=self._nodes).update(last_seen_at=timezone.now())
+            Node.objects.filter(pk__in=self._nodes).update(last_seen_at=timezone.now(), lost_at=None)
             create_redis_client(5.0).delete(
                 *map(format_node_queue, self._nodes)
             )  # their workers would have taken the messages
@@ -69,26 +82,3 @@ def _node(number: int) -> UUID:
     )
     Onboarding.objects.create(node=node, cpu_centicores=800, ram_bytes=32 * GIB, disk_bytes=500 * GIB)
     return node.pk
-
-
-def _run(node_id: UUID) -> None:
-    """Make the two passes of a runner in which its due tasks start and end."""
-    now = timezone.now()
-    due = [
-        assignment
-        for assignment in list_node_assignments(node_id, (), now)
-        if assignment.wish is DesiredAction.START and assignment.due_at
-    ]
-    store_instance_reports(
-        [
-            StartedReport(key=assignment.key, deployment_id=assignment.deployment_id, attempt=1, at=now)
-            for assignment in due
-        ]
-    )
-    store_instance_reports(
-        [
-            EndedReport(key=assignment.key, deployment_id=assignment.deployment_id, attempt=1, ending=DONE)
-            for assignment in due
-        ]
-    )
-    enqueue_now(ADVANCE_TASK, *(assignment.deployment_id for assignment in due), queue="orchestrator")

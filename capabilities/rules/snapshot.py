@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import wraps
@@ -10,6 +10,7 @@ from typing import Final, TypeVar, TypeVarTuple, cast
 
 Arguments = TypeVarTuple("Arguments")
 Answer = TypeVar("Answer")
+Subject = TypeVar("Subject", bound=Hashable)
 _answers: Final[ContextVar[dict[Hashable, object] | None]] = ContextVar("snapshot", default=None)
 
 
@@ -35,6 +36,30 @@ def read_once(read: Callable[[*Arguments], Answer]) -> Callable[[*Arguments], An
         return cast(Answer, answers[key])
 
     return remembering
+
+
+def read_in_groups(read: Callable[[Sequence[Subject]], Sequence[Answer]]) -> Callable[[Subject], Answer]:
+    """Turn a function with one answer for each of several subjects into a `read_once` function of one subject.
+
+    The first call for a subject reads its whole group; see `group_reads`.
+    """
+
+    def read_one(subject: Subject) -> Answer:
+        if (answers := _answers.get()) is None:
+            return read([subject])[0]
+        if (read, subject) not in answers:
+            group = cast(Sequence[Subject], answers.get((group_reads, subject), [subject]))
+            for other, answer in zip(group, read(group), strict=True):
+                answers.setdefault((read, other), answer)
+        return cast(Answer, answers[read, subject])
+
+    return read_one
+
+
+def group_reads(subjects: Sequence[Hashable]) -> None:
+    """Let the functions from `read_in_groups` read these subjects together. It has no effect outside a snapshot."""
+    if (answers := _answers.get()) is not None:
+        answers.update({(group_reads, subject): subjects for subject in subjects})
 
 
 def invalidate_cached_reads() -> None:

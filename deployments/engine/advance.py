@@ -7,7 +7,7 @@ workers after the commit. A repeated call is harmless, so a lost message only de
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
@@ -27,11 +27,20 @@ from deployments.engine.plan import CopyVolumes, Enqueue, RollBack, StartMove, S
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.standby import count_missing_standbys
-from deployments.models import LOCK_ORDER, Deployment
+from deployments.lifecycle.version.selectors import find_readable_ensemble
+from deployments.models import ARRAY_SERIES_PREFIX, LOCK_ORDER, Deployment
+from deployments.placement.bids.services.shortlist import (
+    TooFewNodesClaimedError,
+    claim_least_busy_nodes,
+    is_large_site,
+)
+from deployments.placement.queue.services.queue import has_queued_deployments
+from deployments.placement.quota.services import load_account_limits
 from deployments.placement.services.commit import lock_for_commits
 from deployments.rules import states
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.timeline import batch_timeline_events
+from deployments.storage.volume.homes import list_mounted_volume_names
 from node.logger.rules.context import with_log_id
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.outside import OUTSIDE
@@ -54,9 +63,12 @@ def advance_deployments(deployment_ids: Collection[str], *, has_room: bool = Fal
     placing: list[str] = []
     not_placing: list[str] = []
     successors: list[str] = []
-    for key, status, site, update, predecessors in rows.values_list(
-        "pk", "status", "site", "update", "predecessors"
+    new_tasks: set[str] = set()
+    for key, status, site, update, predecessors, series, attempt in rows.values_list(
+        "pk", "status", "site", "update", "predecessors", "series", "attempt"
     ):
+        if series.startswith(ARRAY_SERIES_PREFIX) and not attempt and len(deployment_ids) > 1:
+            new_tasks.add(key)
         if predecessors and len(deployment_ids) > 1:
             successors.append(key)
         elif status in states.PLACING and not site and not update:
@@ -70,18 +82,57 @@ def advance_deployments(deployment_ids: Collection[str], *, has_room: bool = Fal
         statuses |= {run.deployment.pk: run.deployment.status for run in runs}
         placing += [run.deployment.pk for run in runs if run.needs_bids]
     if placing:
-        # Measure before the transaction: it may take a second, and with SQLite a transaction blocks all writers.
-        usage = OUTSIDE.probe.usage() if OUTSIDE.probe is not None else None
-        with transaction.atomic():
-            locked = _lock_deployments(placing, to_place=True)
-            runs = _step_until_idle(
-                [ReconcileRun(row, Bidder(row, usage, has_capacity=has_room), None) for row in locked]
-            )
+        runs = _place_deployments(placing, has_room=has_room, only_new_tasks=new_tasks.issuperset(placing))
         statuses |= {run.deployment.pk: run.deployment.status for run in runs}
     # A successor also locks its predecessors. That could deadlock while the batch is locked, so each runs alone.
     for key in successors:
         statuses[key] = deployment_advance(key, has_room=has_room)
     return statuses
+
+
+def _place_deployments(
+    deployment_ids: Collection[str], *, has_room: bool, only_new_tasks: bool
+) -> Sequence[ReconcileRun]:
+    """Advance deployments that need bids. If a few nodes suffice, other processes can place work meanwhile."""
+    # Measure before the transaction: it may take a second, and with SQLite a transaction blocks all writers.
+    usage = OUTSIDE.probe.usage() if OUTSIDE.probe is not None else None
+
+    def lock_runs() -> list[ReconcileRun]:
+        locked = _lock_deployments(deployment_ids, to_place=True)
+        if only_new_tasks:
+            # The sweep also finds the tasks that another process is placing. Those are left to it.
+            locked = locked.filter(attempt=0).select_for_update(of=("self",), no_key=True, skip_locked=True)
+        return [ReconcileRun(row, Bidder(row, usage, has_capacity=has_room), None) for row in locked]
+
+    with suppress(TooFewNodesClaimedError), transaction.atomic():
+        runs = lock_runs()
+        if not (only_new_tasks and _can_place_independently([run.deployment for run in runs])):
+            return _step_until_idle(runs)
+        with claim_least_busy_nodes(len(runs)):
+            return _step_until_idle(runs, holds_ledgers=True)
+    with transaction.atomic():
+        return _step_until_idle(lock_runs())
+
+
+def _can_place_independently(batch: Sequence[Deployment]) -> bool:
+    """Return whether no queue, quota or volume makes the placement of a batch depend on that of another one."""
+    return (
+        bool(batch)
+        and all(map(_needs_any_one_machine, batch))
+        and is_large_site()
+        and not has_queued_deployments()
+        and not any(load_account_limits(owner)[0] for owner in {deployment.owner for deployment in batch})
+    )
+
+
+def _needs_any_one_machine(deployment: Deployment) -> bool:
+    ensemble = find_readable_ensemble(deployment.version_id)
+    return (
+        ensemble is not None
+        and len(ensemble.nodes) == 1
+        and not any(node.peer for node in ensemble.nodes.values())
+        and not any(list_mounted_volume_names(ensemble, name) for name in ensemble.nodes)
+    )
 
 
 def lock_deployment(deployment_id: str, *, to_place: bool = False) -> Deployment | None:
@@ -179,7 +230,7 @@ class ReconcileRun:
             Deployment.objects.filter(pk=deployment.pk).update(unreconciled=needs_sweep)
 
 
-def _step_until_idle(runs: Sequence[ReconcileRun]) -> Sequence[ReconcileRun]:
+def _step_until_idle(runs: Sequence[ReconcileRun], *, holds_ledgers: bool = False) -> Sequence[ReconcileRun]:
     """Take steps until all deployments have to wait. Each iteration reads and writes their rows in bulk."""
     pending = sorted(runs, key=lambda run: run.deployment.created_at)
     now = timezone.now()
@@ -187,7 +238,8 @@ def _step_until_idle(runs: Sequence[ReconcileRun]) -> Sequence[ReconcileRun]:
     batch_may_commit = len(runs) > 1 and any(
         run.bidding != RoundPending() or run.may_commit_late for run in runs
     )
-    if batch_may_commit or any(run.may_commit_late and not run.idle for run in runs):
+    needs_ledgers = batch_may_commit or any(run.may_commit_late and not run.idle for run in runs)
+    if needs_ledgers and not holds_ledgers:
         # Lock up front. Waiting for a ledger later, while holding rows that its holder needs, would deadlock.
         lock_for_commits([run.deployment for run in runs])
     # Such a batch holds the ledger locks, so it may cache its reads.

@@ -77,8 +77,11 @@ def apply_plans(plans: Mapping[Deployment, StepPlan], now: datetime) -> None:
     _save_changed_fields(
         {deployment: _record_status_change(deployment, plan, now) for deployment, plan in plans.items()}
     )
+    for series in {deployment.series for deployment, plan in plans.items() if _starts_or_ends(plan)}:
+        wake_array(series)
     for deployment, plan in plans.items():
-        _propagate_status(deployment, plan)
+        if plan.expected.ended:
+            _wake_dependents(deployment, plan.expected)
         broadcast_deployment_change(
             deployment, {instance.machine.id for instance in plan.facts.live if not instance.site}
         )
@@ -190,6 +193,7 @@ def _apply_instance_action(
     deployment: Deployment, facts: DeploymentFacts, action: actions.InstanceAction, now: datetime
 ) -> None:
     rows = Allocation.objects.filter(pk__in=action.keys)
+    sites = {instance.site for instance in action.instances if instance.site}
     held = [instance for instance in action.instances if instance.desired is Desired.HOLD]
     if held and derive_desired_state(action) in states.WANTED:
         record_timeline_event(
@@ -211,14 +215,14 @@ def _apply_instance_action(
             instances.request_preparation(rows)
         case actions.RunBeside():
             instances.run_beside_predecessors(deployment, rows)
-            instances.inject_peer_addresses(deployment, rows)
+            instances.inject_peer_addresses(deployment, rows, any_remote=bool(sites))
             record_timeline_event(
                 deployment, EventKind.UPDATE, f"starting {action.subject} beside what it replaces"[:1000]
             )
         case actions.SwitchOver():
             if not _is_first_to_serve(action):
                 instances.switch_over(deployment, rows)
-            instances.inject_peer_addresses(deployment, rows)
+            instances.inject_peer_addresses(deployment, rows, any_remote=bool(sites))
         case actions.ActivateStandby():
             rows.update(spare=False)
             first = action.instances[0]
@@ -248,7 +252,7 @@ def _apply_instance_action(
             rows.delete()
         case actions.LiftLease():
             rows.update(leased=False)
-    if sites := {instance.site for instance in action.instances if instance.site}:
+    if sites:
         # Lifting a lease needs no new confirmation, so the instances keep their generation.
         changed_rows = None if isinstance(action, actions.LiftLease) else rows
         push_desired_to_parts(deployment, sites, derive_desired_state(action), now, changed_rows)
@@ -324,12 +328,9 @@ def _record_status_change(deployment: Deployment, plan: StepPlan, now: datetime)
     return values
 
 
-def _propagate_status(deployment: Deployment, plan: StepPlan) -> None:
+def _starts_or_ends(plan: StepPlan) -> bool:
     before, after = plan.facts, plan.expected
-    if after.ended or (after.status is not before.status and after.status is Status.PROVISIONING):
-        wake_array(deployment.series)
-    if after.ended:
-        _wake_dependents(deployment, after)
+    return after.ended or (after.status is not before.status and after.status is Status.PROVISIONING)
 
 
 def _wake_dependents(deployment: Deployment, facts: DeploymentFacts) -> None:

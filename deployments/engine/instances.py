@@ -83,16 +83,15 @@ def _link_predecessors(deployment: Deployment, rows: QuerySet[Allocation]) -> li
     return keys
 
 
-def inject_peer_addresses(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
+def inject_peer_addresses(deployment: Deployment, rows: QuerySet[Allocation], *, any_remote: bool) -> None:
     """Give new local instances the addresses of the others, and report data that stays on their old machines."""
     ensemble = load_scaled_ensemble(deployment)
     # Instances on one node find each other by name; those on several need each other's addresses.
     if len(ensemble.nodes) > 1 and deployment.allocations.order_by().values("node").distinct().count() > 1:
         inject_environment(rows.filter(node__site="", execution_id=""), build_address_environment(deployment))
     if _knows_several_nodes():
-        record_volumes_left_behind(
-            deployment, ensemble, {row.ensemble_node: row.node for row in rows.select_related("node")}
-        )
+        record_volumes_left_behind(deployment, ensemble, rows)
+    if any_remote:
         warn_of_unkept_containers(deployment, rows)
 
 

@@ -114,6 +114,7 @@ def submit_deployment(
     machines: Machines = Machines.ANY,
     series: str = "",
     after: Sequence[After] = (),
+    wake_engine: bool = True,
 ) -> Deployment:
     """Store a deployment and enqueue its first engine pass. Raise Refusal, with all reasons, if it can never run.
 
@@ -121,6 +122,7 @@ def submit_deployment(
     `pull`: use the images that the tags currently point to in their registries.
     `series`: the array or schedule that this run belongs to; see `Deployment.series`.
     `after`: wait for these deployments or arrays to end, and then join the queue.
+    `wake_engine`: if false, the caller enqueues the first pass, for several deployments at once.
     """
     require_free_disk()
     submitted = ensemble if isinstance(ensemble, SubmittedFile) else parse_submitted_file(ensemble)
@@ -213,8 +215,9 @@ def submit_deployment(
         if config.timing.hours:
             schedule_running_hours(deployment, config)
         broadcast_deployment_change(deployment)
-        # A worker cannot see the new rows before the commit.
-        enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
+        if wake_engine:
+            # A worker cannot see the new rows before the commit.
+            enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
     return deployment
 
 

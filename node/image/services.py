@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
@@ -51,7 +51,7 @@ class ObservedImage:
 
 def sync_image_rows(node: Node, observed: Iterable[ObservedImage]) -> None:
     """Store the images that are on the node's engine now, and delete the rows of the others."""
-    before = sum_image_bytes(node)
+    before = sum_image_bytes([node])[0]
     rows = {row.image_id: row for row in Image.objects.filter(node=node, state=State.HERE)}
     observed_by_id = {image.image_id: image for image in observed}
     # A list shows a pull or its image, never both: the look at the engine may come before the pull has reported.
@@ -96,18 +96,19 @@ def sync_image_rows(node: Node, observed: Iterable[ObservedImage]) -> None:
             pk__in=[row.pk for key, row in rows.items() if key not in observed_by_id]
         ).delete()
         Image.objects.filter(pk__in=ended).delete()
-        after = sum_image_bytes(node)
+        after = sum_image_bytes([node])[0]
         if after != before:
             publish_live_update(f"node.{node.pk}")
         if after[0] < before[0] or sum(after) < sum(before):
             capacity_freed.send(sender=None, node_id=node.pk)
 
 
-def sum_image_bytes(node: Node) -> tuple[int, int]:
-    """Return the bytes that the site's images hold on the node: those of images in use, and those of unused ones."""
-    rows = Image.objects.filter(node=node, brought=True, state=State.HERE).order_by()
-    bytes_by_busy = dict(rows.values_list("busy").annotate(sum=Sum("counted_bytes")))
-    return bytes_by_busy.get(True, 0), bytes_by_busy.get(False, 0)
+def sum_image_bytes(nodes: Sequence[Node]) -> list[tuple[int, int]]:
+    """Return the bytes that the site's images hold on each node: those of images in use, and those of unused ones."""
+    rows = Image.objects.filter(node__in=nodes, brought=True, state=State.HERE).order_by()
+    sums = rows.values_list("node", "busy").annotate(sum=Sum("counted_bytes"))
+    sizes = {(node_id, busy): size for node_id, busy, size in sums}
+    return [(sizes.get((node.pk, True), 0), sizes.get((node.pk, False), 0)) for node in nodes]
 
 
 def require_image_capacity(node: Node, owner_id: int | None, size_bytes: int) -> None:

@@ -73,7 +73,7 @@ def redis_server(folder: Path) -> Iterator[str]:
 
 
 @contextmanager
-def postgres_cluster(database: str = "dms", *, port: int = 0) -> Iterator[str]:
+def postgres_cluster(database: str = "dms", *, port: int = 0, autovacuum: bool = False) -> Iterator[str]:
     """Run a PostgreSQL cluster; give the URL of an empty database in it.
 
     It is reached by a unix socket only; with `port` on the loopback, too, with a password, and the URL says that.
@@ -100,7 +100,7 @@ def postgres_cluster(database: str = "dms", *, port: int = 0) -> Iterator[str]:
     auth = ("--auth-local", "trust", "--auth-host", "scram-sha-256", "--pwfile", str(folder / "password"))
     run("initdb", "--pgdata", data, "--username", "dms", *auth, "--no-sync", "--encoding", "UTF8")
     listen = f"-p {port} -c listen_addresses=127.0.0.1" if port else "-c listen_addresses="
-    lasting = "-c fsync=off -c full_page_writes=off -c synchronous_commit=off -c autovacuum=off"
+    lasting = f"-c fsync=off -c full_page_writes=off -c synchronous_commit=off -c autovacuum={autovacuum}"
     options = f"-k {folder} {listen} {lasting} -c jit=off -c max_connections=300"
     run("pg_ctl", "--pgdata", data, "--wait", "--log", str(folder / "log"), "--options", options, "start")
     try:

@@ -18,11 +18,11 @@ from node.logger.rules.context import bind_log_ids
 from node.logger.rules.spans import TRACES
 from node.wake import enqueue_now
 from node.workers.rules import is_on_worker_node
-from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
+from node.workers.stopping import raise_if_stopping
 from workers.runtime.threads import Spawn
 
 # Under steady load, each round is followed by a pause three times as long. Changes accumulate meanwhile, and a
-# larger batch costs less per deployment.
+# larger batch costs less per deployment. A full batch ends the pause.
 PAUSE_FACTOR: Final = 3
 PAUSE_MAX_S: Final = 1.0
 
@@ -36,7 +36,7 @@ class DeploymentAdvancer:
     def __init__(self, spawn: Spawn, list_blocked: Callable[[], Set[str]]) -> None:
         self._spawn = spawn
         self._list_blocked = list_blocked
-        self._lock = threading.Lock()
+        self._condition = threading.Condition()
         self._due: dict[str, Context] = {}  # deployment id -> context with its log ids
         self._busy = False
 
@@ -47,10 +47,11 @@ class DeploymentAdvancer:
 
         `requests` maps a deployment id to the request id for its log lines. The default is the caller's request id.
         """
-        with self._lock:
+        with self._condition:
             for deployment_id in deployment_ids:
                 with bind_log_ids(request=requests.get(deployment_id, "")):
                     self._due[deployment_id] = copy_context()
+            self._condition.notify()
             if self._busy or not self._due:
                 return
             self._busy = True
@@ -58,24 +59,24 @@ class DeploymentAdvancer:
         self._run_round(after_s=0.0)
 
     def _run_round(self, after_s: float) -> None:
-        started_at = time.monotonic() + after_s
+        started_at = time.monotonic()
         due: dict[str, Context] = {}
         try:
-            sleep_unless_stopping(after_s)
-            with self._lock:
+            with self._condition:
+                self._condition.wait_for(lambda: len(self._due) >= NUMBERS.steps_at_once, after_s)
+                started_at = time.monotonic()
                 due = self._due
                 self._due = {}
             self._advance_in_batches(due)
         finally:
-            with self._lock:
+            with self._condition:
                 # Check and clear `_busy` under one lock, or a deployment submitted in between would be missed.
                 has_next_round = bool(due and self._due)
                 self._busy = has_next_round
                 has_several_deployments = len(due.keys() | self._due.keys()) > 1
-                is_batch_full = len(self._due) >= NUMBERS.steps_at_once
             if has_next_round:
                 pause_s = 0.0
-                if has_several_deployments and not is_batch_full:
+                if has_several_deployments:
                     pause_s = min(PAUSE_MAX_S, PAUSE_FACTOR * (time.monotonic() - started_at))
                 self._spawn(partial(self._run_round, pause_s))
 

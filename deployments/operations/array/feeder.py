@@ -7,17 +7,20 @@ once, whichever process is killed, and a repeated call is harmless.
 from __future__ import annotations
 
 import json
+import time
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
 from django.db import transaction
-from django.db.models import Q, QuerySet
+from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.legacy_text import is_storing_tasks
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.snapshot import cache_reads
 from deployments.access.sharing.teams import require_owner_permission
 from deployments.models import Array, ArrayTask, Deployment
 from deployments.operations.array.rules.grid import ParameterGrid
@@ -37,6 +40,7 @@ from deployments.rules import states
 from deployments.rules.events import RECHECK_S
 from deployments.rules.references import NameOwners
 from deployments.rules.states import ArrayState, TaskState
+from deployments.services.stop import ADVANCE_TASK
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.submission import gate
 from deployments.submission.services import submit_deployment
@@ -44,8 +48,11 @@ from deployments.submission.submitted_file import SubmittedFile, parse_submitted
 from node.models import Node
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_person
+from node.wake import enqueue_on_commit
 
 NEW: Final = "/dms/node/deployment/new"
+# With SQLite a transaction blocks all writers, and large ensembles are slow to submit.
+BATCH_MAX_S: Final = 0.5
 
 
 def advance_array(key: str, has_pending_output: PendingOutputCheck, now: datetime) -> None:
@@ -165,27 +172,51 @@ def _select_due_tasks(array: Array, now: datetime) -> QuerySet[ArrayTask]:
 
 def _submit_tasks(key: str, submitted: SubmittedFile, maximum: int, now: datetime) -> None:
     """Submit the next tasks. Raise the Refusal of the first one that is refused; those before it stay."""
-    for _ in range(maximum):
-        with transaction.atomic():
-            array = lock_array(key)
-            if (
-                array is None
-                or (task := _select_due_tasks(array, now).first()) is None
-                or not _has_free_slot(array)
-            ):
-                return
-            task.deployment = _submit_task(array, task, submitted)
-            task.state, task.tries, task.next_at = TaskState.QUEUED, task.tries + 1, None
-            task.save(update_fields=["deployment", "state", "tries", "next_at"])
-            if array.reason:
-                Array.objects.filter(pk=key).update(reason="")
-            broadcast_array_change(array)
+    while maximum > 0 and (count := _submit_batch(key, submitted, min(maximum, NUMBERS.steps_at_once), now)):
+        maximum -= count
 
 
-def _has_free_slot(array: Array) -> bool:
-    """Say whether another task may run. Another process may have submitted some since the array was settled."""
+def _submit_batch(key: str, submitted: SubmittedFile, maximum: int, now: datetime) -> int:
+    """Submit tasks in one transaction, and return their number."""
+    accepted: list[ArrayTask] = []
+    refusal = None
+    with transaction.atomic(), cache_reads():
+        if (array := lock_array(key)) is None:
+            return 0
+        until = time.monotonic() + BATCH_MAX_S
+        for task in _select_due_tasks(array, now)[: _limit_to_free_slots(array, maximum)]:
+            try:
+                task.deployment = _submit_task(array, task, submitted)
+            except Refusal as error:
+                refusal = error
+                break
+            accepted.append(task)
+            if time.monotonic() > until:
+                break
+        if accepted:
+            _mark_queued(array, accepted)
+    if refusal:
+        raise refusal
+    return len(accepted)
+
+
+def _limit_to_free_slots(array: Array, wanted: int) -> int:
+    """Return how many more tasks may run. Another process may have submitted some since the array was settled."""
+    if not array.at_once:
+        return wanted
     unfinished = array.tasks.filter(state__in=states.TASK_IN_PROGRESS, deployment__completed_at=None)
-    return not array.at_once or unfinished.count() < array.at_once
+    return max(0, min(wanted, array.at_once - unfinished.count()))
+
+
+def _mark_queued(array: Array, tasks: Sequence[ArrayTask]) -> None:
+    """Store the new tries of tasks, and pass them to one worker, which places them as a batch."""
+    ArrayTask.objects.bulk_update(tasks, ["deployment"])
+    rows = ArrayTask.objects.filter(pk__in=[task.pk for task in tasks])
+    rows.update(state=TaskState.QUEUED, tries=F("tries") + 1, next_at=None)
+    if array.reason:
+        Array.objects.filter(pk=array.pk).update(reason="")
+    broadcast_array_change(array)
+    enqueue_on_commit(ADVANCE_TASK, *(task.deployment_id for task in tasks), queue="orchestrator")
 
 
 def _submit_task(array: Array, task: ArrayTask, submitted: SubmittedFile) -> Deployment:
@@ -211,6 +242,7 @@ def _submit_task(array: Array, task: ArrayTask, submitted: SubmittedFile) -> Dep
         team=array.team,
         machines=Machines(array.machines),
         series=array.series,
+        wake_engine=False,
     )
 
 

@@ -26,6 +26,18 @@ from node.workers.selectors import find_silence_start
 # Says whether the log or the results of an ended allocation are still on their way to this node.
 PendingOutputCheck = Callable[[Allocation], bool]
 REASON_MAX = 1_000
+# The fields of a task that `_apply_verdict` may change.
+VERDICT_FIELDS = (
+    "state",
+    "deployment_id",
+    "tries",
+    "failures",
+    "losses",
+    "next_at",
+    "exit_code",
+    "ended_at",
+    "reason",
+)
 
 
 def sync_task_states(
@@ -37,19 +49,24 @@ def sync_task_states(
         rows.defer("line", *prefix_related_fields("deployment", (*RELATED_DEFERRED_FIELDS, "metadata")))
     )
     placed = _load_ended_or_lost_instances([task.deployment for task in tasks if task.deployment], now)
-    changed = False
+    keys_by_change = defaultdict[frozenset[tuple[str, object]], list[int]](list)
     for task in tasks:
         if task.deployment is None:
             task_try, instances = TaskTry(status=states.COMPLETED), []
         else:
             instances = placed[task.deployment.pk]
             task_try = _build_try(task.deployment, instances, has_pending_output, now)
-        before = task.state
+        before = _read_verdict_fields(task)
         _apply_verdict(array, task, task_try, instances, now)
-        if task.state != before:
-            task.save()
-            changed = True
-    return [task for task in tasks if task.state in TASK_IN_PROGRESS], changed
+        if change := _read_verdict_fields(task) - before:
+            keys_by_change[change].append(task.pk)
+    for change, keys in keys_by_change.items():
+        ArrayTask.objects.filter(pk__in=keys).update(**dict(change))
+    return [task for task in tasks if task.state in TASK_IN_PROGRESS], bool(keys_by_change)
+
+
+def _read_verdict_fields(task: ArrayTask) -> frozenset[tuple[str, object]]:
+    return frozenset((name, getattr(task, name)) for name in VERDICT_FIELDS)
 
 
 def _load_ended_or_lost_instances(

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from django.db.models import F, Q
+from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.models import Identity
@@ -320,11 +320,16 @@ def _may_leave(deployment: Deployment, homes: VolumeHomes) -> bool:
     return home is None or (not home.site and is_node_worker_lost(home, timezone.now())) or requests.exists()
 
 
-def record_volumes_left_behind(deployment: Deployment, ensemble: Ensemble, nodes: Mapping[str, Node]) -> None:
-    """Say on the timeline which volumes the ensemble nodes leave behind as they come to these nodes."""
+def record_volumes_left_behind(
+    deployment: Deployment, ensemble: Ensemble, rows: QuerySet[Allocation]
+) -> None:
+    """Say on the timeline which volumes these new instances leave behind on other nodes."""
     places = locate_volume_homes(
         deployment.owner, ensemble, deployment.name, deployment.pk, deployment.predecessors
     )
+    if not any(homes.copies for homes in places.values()):
+        return
+    nodes = {row.ensemble_node: row.node for row in rows.select_related("node")}
     for name, node in nodes.items():
         for text in places[name].describe_left_behind(node):
             record_timeline_event(deployment, EventKind.NOTICE, text, left_behind=True)

@@ -6,8 +6,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 
+from django.db.models import Sum
+
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.snapshot import read_once
+from capabilities.rules.snapshot import read_in_groups
 from node.image.services import sum_image_bytes
 from node.machine.rules.gpu_state import NO_FAULTS, find_gpu_states
 from node.machine.rules.hardware import MachineUsage, UsageDocument
@@ -31,10 +33,10 @@ from node.machine.rules.succession import (
     compute_resource_excess,
 )
 from node.machine.services.hardware import usage_of
-from node.machine.services.kept_containers import sum_kept_container_bytes
-from node.models import Node, Onboarding, Reservation
+from node.machine.services.kept_containers import list_counted_kept_containers, sum_kept_container_bytes
+from node.models import Node, Onboarding, Reservation, Volume
 from node.selectors import read_row_resources
-from node.volume.services import sum_charges_by_allocation, sum_settled_volume_bytes
+from node.volume.services import sum_charges_by_allocation
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,9 +188,19 @@ def build_node_ledger_view(
     )
 
 
-@read_once
-def _load_stored_bytes(node: Node) -> tuple[tuple[int, int], int, int]:
-    return sum_image_bytes(node), sum_settled_volume_bytes(node), sum_kept_container_bytes(node)
+def _sum_stored_bytes(nodes: Sequence[Node]) -> list[tuple[tuple[int, int], int, int]]:
+    """Return for each node the bytes in images, in volumes and in kept containers that no reservation covers."""
+    volumes = Volume.objects.filter(node__in=nodes).order_by()
+    containers = list_counted_kept_containers().filter(node__in=nodes).order_by()
+    in_volumes = dict(volumes.values_list("node").annotate(sum=Sum("settled_bytes")))
+    in_containers = dict(containers.values_list("node").annotate(sum=Sum("size_bytes")))
+    return [
+        (in_images, in_volumes.get(node.pk) or 0, in_containers.get(node.pk) or 0)
+        for node, in_images in zip(nodes, sum_image_bytes(nodes), strict=True)
+    ]
+
+
+_load_stored_bytes = read_in_groups(_sum_stored_bytes)
 
 
 def estimate_external_usage(view: LedgerView, usage: MachineUsage) -> Resources:

@@ -22,10 +22,14 @@ from node.machine.services.balance import (
     load_ledger_account,
     resolve_machine_usage,
 )
-from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead, find_onboarding, list_draining_reasons
+from node.machine.services.ledger import (
+    NOBODY_AHEAD,
+    QueueAhead,
+    find_onboarding,
+    list_unavailable_reasons,
+)
 from node.machine.services.ports import PortAllocator
 from node.models import Node
-from node.workers.selectors import list_absence_reasons
 
 # Up to this many GPU demands are matched again in every check. Beyond that, earlier ones keep their GPUs.
 MAX_REMATCHED_GPU_DEMANDS = 64
@@ -86,9 +90,7 @@ class CapacityChecker:
             self._free_without_queue = capacity.view, rules.UNKNOWN_HEADROOM
             self._free = rules.build_empty_ledger_view(capacity.view), rules.UNKNOWN_HEADROOM
         else:
-            self._unavailable_reasons = list_absence_reasons(node.pk, now) + list_draining_reasons(
-                onboarding.node
-            )
+            self._unavailable_reasons = list_unavailable_reasons(onboarding.node, now)
             self._free_without_queue = capacity.view, capacity.headroom
             self._free = self._free_without_queue
             reserved_ports = PortAllocator(node, apart=capacity.non_concurrent).list_held_ports()

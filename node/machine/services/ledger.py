@@ -21,7 +21,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.rules.snapshot import invalidate_cached_reads, read_once
+from capabilities.rules.snapshot import invalidate_cached_reads, read_in_groups
 from node.machine.rules import ledger as rules
 from node.machine.rules.gpu_state import find_gpu_states
 from node.machine.rules.hardware import MachineUsage, UsageDocument
@@ -44,7 +44,7 @@ from node.models import Node, Onboarding, PortReservation, Reservation
 from node.pages.live import publish_live_update
 from node.selectors import read_row_resources
 from node.volume.services import settle_volume_charges
-from node.workers.selectors import list_absence_reasons
+from node.workers.selectors import find_absence_start, list_absence_reasons
 
 __all__ = [
     "IMAGES",
@@ -73,8 +73,14 @@ ALLOCATED: Final[Mapping[str, object]] = {
     "predecessors": [],
     "lenders": [],
 }
-# `list_draining_reasons` reads these columns of a node.
-DRAIN_COLUMNS = ("node__name", "node__draining_at", "node__drain_reason")
+# `list_unavailable_reasons` reads these columns of a node.
+NODE_COLUMNS = (
+    "node__name",
+    "node__draining_at",
+    "node__drain_reason",
+    "node__last_seen_at",
+    "node__left_at",
+)
 
 
 def ledger(node: Node, usage: UsageDocument | None = None) -> LedgerView:
@@ -126,7 +132,7 @@ def find_free_capacity(
     """Return (ledger, headroom, reserved ports, number of free ports), or None if the node accepts no work."""
     onboarding = find_onboarding(node)
     now = timezone.now()
-    if onboarding is None or list_absence_reasons(node.pk, now) or list_draining_reasons(onboarding.node):
+    if onboarding is None or list_unavailable_reasons(onboarding.node, now):
         return None
     free = compute_free_capacity(
         node, onboarding, load_ledger_account(node, now), resolve_machine_usage(node, usage)
@@ -135,13 +141,22 @@ def find_free_capacity(
     return free.view, free.headroom, held, resolve_port_ranges(node, own=True).drawn.count_free(held)
 
 
-@read_once
-def find_onboarding(node: Node) -> Onboarding | None:
-    """Return the node's Onboarding row with its current name and drain state, or None if it is not onboarded."""
-    rows = Onboarding.objects.select_related("node").filter(node=node)
-    # Load all Onboarding columns, but only DRAIN_COLUMNS of the node.
+def _load_onboardings(nodes: Sequence[Node]) -> list[Onboarding | None]:
+    """Return each node's Onboarding row with the current NODE_COLUMNS, or None if it is not onboarded."""
+    rows = Onboarding.objects.select_related("node").filter(node__in=nodes)
     onboarding_columns = [column.name for column in Onboarding._meta.concrete_fields]
-    return rows.only(*onboarding_columns, *DRAIN_COLUMNS).first()
+    onboardings = {row.node_id: row for row in rows.only(*onboarding_columns, *NODE_COLUMNS)}
+    return [onboardings.get(node.pk) for node in nodes]
+
+
+find_onboarding = read_in_groups(_load_onboardings)
+
+
+def list_unavailable_reasons(node: Node, now: datetime) -> tuple[Reason, ...]:
+    """Return why the node of a row from `find_onboarding` accepts nothing new: it is away, or it drains."""
+    # The row may be as old as its batch, so an absence is confirmed by a query.
+    absence = list_absence_reasons(node.pk, now) if find_absence_start(node, now) else ()
+    return absence + list_draining_reasons(node)
 
 
 def list_draining_reasons(node: Node) -> tuple[Reason, ...]:

@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.custody import node_key
-from capabilities.rules.snapshot import read_once
+from capabilities.rules.snapshot import read_in_groups
 from deployments.billing.cost.rules.tariff import compute_contract_hour_price
 from deployments.lifecycle.rights.rules import ContainerRights
 from deployments.models import Contract
@@ -35,7 +35,7 @@ from node.machine.services.capacity import SpareCapacity
 from node.models import BenchmarkRun, Node
 from node.peers.rules.multiaddr import is_multiaddr
 from node.peers.services.peers import list_advertised_addresses
-from node.selectors import compute_cpu_busy_fraction, host_node
+from node.selectors import compute_cpu_busy_fractions, host_node
 
 # Units of `BidTerms.free` besides cores, memory and disk.
 PORTS = "ports"
@@ -204,13 +204,16 @@ def resolve_public_hosts(nodes: Iterable[Node], host: Node | None = None) -> dic
     return hosts
 
 
-@read_once
-def _read_load(node: Node) -> float | None:
-    return compute_cpu_busy_fraction(node, timezone.now())
+def _read_loads(nodes: Sequence[Node]) -> list[float | None]:
+    return compute_cpu_busy_fractions(nodes, timezone.now())
 
 
-@read_once
-def _read_core_speed(node: Node) -> float | None:
-    runs = BenchmarkRun.objects.filter(node=node, status=BenchmarkRun.Status.DONE).order_by("-asked_at")
-    figure = (runs.values_list("results", flat=True).first() or {}).get("cpu_single") or {}
-    return float(figure["value"]) / COMMON_CORE if "value" in figure else None
+def _read_core_speeds(nodes: Sequence[Node]) -> list[float | None]:
+    runs = BenchmarkRun.objects.filter(node__in=nodes, status=BenchmarkRun.Status.DONE).order_by("asked_at")
+    newest = dict(runs.values_list("node", "results__cpu_single"))
+    figures = [newest.get(node.pk) or {} for node in nodes]
+    return [float(figure["value"]) / COMMON_CORE if "value" in figure else None for figure in figures]
+
+
+_read_load = read_in_groups(_read_loads)
+_read_core_speed = read_in_groups(_read_core_speeds)

@@ -225,8 +225,14 @@ def is_rebid_due(now: datetime, queued_at: datetime | None, requested_at: dateti
 
 def require_queue_capacity(node: Node, owner: Identity) -> None:
     """Raise Refusal if the owner has their whole part of the node's queue."""
+    own, used = _count_queued(node, owner)
+    PLACES.require_capacity(own=own, used=used)
+
+
+@read_once
+def _count_queued(node: Node, owner: Identity) -> tuple[int, int]:
     rows = list_queued_deployments(node)
-    PLACES.require_capacity(own=rows.filter(owner=owner).count(), used=rows.count())
+    return rows.filter(owner=owner).count(), rows.count()
 
 
 def enqueue_deployment(

@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
+from capabilities.rules.snapshot import cache_reads, group_reads
 from capabilities.services import can_see_all_deployments
 from deployments.models import Deployment
 from deployments.placement.bids.services.predecessors import list_pending_predecessors
@@ -128,10 +129,12 @@ class QueueSnapshot:
         rows = Deployment.objects.filter(pk__in=first).select_related("owner").only(*fields)
         rows_by_key = {row.pk: row for row in rows}
         site = [node, *(site_node for site_node in list_local_nodes() if site_node.pk != node.pk)]
-        free = {
-            site_node.pk: find_free_capacity(site_node, usage if site_node.pk == node.pk else None)
-            for site_node in site
-        }
+        with cache_reads():
+            group_reads(site)
+            free = {
+                site_node.pk: find_free_capacity(site_node, usage if site_node.pk == node.pk else None)
+                for site_node in site
+            }
         capacities = {key: FreeCapacity(*parts) for key, parts in free.items() if parts is not None}
         if not rows_by_key or not capacities:
             return None

@@ -14,7 +14,7 @@ from node.machine.services.capacity import CapacityChecker
 from node.machine.services.ledger import LedgerGrant, LedgerItem
 from node.models import Node, Onboarding, PortReservation, Reservation, UsageSample
 from node.outside import OUTSIDE
-from node.selectors import compute_cpu_busy_fraction
+from node.selectors import compute_cpu_busy_fractions
 from tests.unit.node.machines import GIB, StillProbe, make_node, usage
 
 pytestmark = pytest.mark.django_db
@@ -154,7 +154,7 @@ def test_external_cpu_load_does_not_block_a_commit(node: Node, probe: StillProbe
     assert CapacityChecker(node).list_shortages([Resources(200, GIB, GIB)]) == ()
     assert CapacityChecker(node).compute_spare_capacity().free.cpu_centicores == 200
     commit(node, LedgerItem("a", Resources(200, GIB, GIB)))
-    assert compute_cpu_busy_fraction(node, now) == 1.0
+    assert compute_cpu_busy_fractions([node], now) == [1.0]
 
 
 def test_a_gpu_is_shared_by_vram_and_never_beyond_it(node: Node) -> None:

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.engine.advance import deployment_advance
+from deployments.engine.advance import advance_deployments, deployment_advance
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Array, ArrayTask, Deployment
 from deployments.operations.array import feeder
@@ -18,9 +18,12 @@ from deployments.operations.array.services import prune_old_arrays
 from deployments.operations.cleanup.removal import prune_old_deployments
 from deployments.pages.listing import load_deployment_listing
 from deployments.placement.quota.services import set_quota
+from deployments.services.series import FEED_TASK
+from deployments.services.stop import ADVANCE_TASK
 from deployments.spec.ensemble.secrets import list_allocation_secrets
 from deployments.storage.files.services import get_upload_store, list_file_digests_in_use
 from dmsweb.accounts.services import set_user_active
+from node import wake
 from node.actors.invocation import invoke
 from node.models import Node
 from node.notice.models import Notice
@@ -81,6 +84,22 @@ def test_a_worker_that_dies_while_it_submits_leaves_no_second_try(
     array = Batch(site.node, site.identity("bob"), Array.objects.get().pk)
     array.turn()
     assert sorted(Deployment.objects.values_list("name", flat=True)) == ["sweep#0", "sweep#1"]
+
+
+def test_a_batch_of_tasks_wakes_the_engine_once_and_then_the_array_once(
+    site: People, monkeypatch: pytest.MonkeyPatch, django_capture_on_commit_callbacks
+) -> None:
+    owner, sent = site.identity("bob"), []
+    array = Batch(site.node, owner, ask(owner, "array/new", Ensemble=TASK, Indices="1-4")["Array"]["ID"])
+    monkeypatch.setattr(feeder, "BATCH_MAX_S", 3600)
+    monkeypatch.setattr(wake, "enqueue_now", lambda *message, **_: sent.append(message))
+    with django_capture_on_commit_callbacks(execute=True):
+        array.feed()
+    keys = [array.task(index).deployment_id for index in array.having("queued")]
+    assert len(keys) == 4 and sent == [(ADVANCE_TASK, *keys)]
+    with django_capture_on_commit_callbacks(execute=True):
+        advance_deployments(keys)
+    assert sent.count((FEED_TASK, array.key)) == 1
 
 
 def test_other_people_go_before_the_tasks_that_wait(site: People) -> None:
