@@ -19,6 +19,7 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import docker
 import psutil
@@ -139,10 +140,13 @@ def measure(engine: docker.APIClient, work: Work, submit: Submit) -> float:
     mark, count = uuid.uuid4().hex, work.deployments * work.each
     filters = {"label": f"{MARK}={mark}", "type": "container"}
     limit = int(time.time() + work.patience_s)
-    subscribe = partial(engine.events, until=limit, decode=True)
     with ExitStack() as streams:
-        awaited = "die" if work.short else "start"
-        stream = streams.enter_context(closing(subscribe(filters=filters | {"event": awaited})))
+
+        def subscribe(event: str) -> Iterator[Any]:
+            events = engine.events(until=limit, filters=filters | {"event": event}, decode=True)
+            return streams.enter_context(closing(events))
+
+        stream = subscribe("die" if work.short else "start")
         begun = time.time()
         with submit(work, mark):
             events = list(itertools.islice(stream, count))
@@ -152,7 +156,7 @@ def measure(engine: docker.APIClient, work: Work, submit: Submit) -> float:
                     f"{work.name}: only {len(good)} of {count} containers have done their work"
                 )
             if work.stop:
-                stream = streams.enter_context(closing(subscribe(filters=filters | {"event": "die"})))
+                stream = subscribe("die")
                 time.sleep(SETTLE_S)
                 begun = time.time()
         if work.stop:

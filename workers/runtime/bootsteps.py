@@ -109,7 +109,7 @@ class NodeWorker(bootsteps.StartStopStep):
 class BeatThread(bootsteps.StartStopStep):
     """Runs beat in a thread of a worker that has the option `--beat-thread`."""
 
-    requires = NodeWorker.requires
+    requires = ("celery.worker.components:Pool", "celery.worker.components:Beat")
 
     def __init__(self, worker: Any, beat_thread: bool = False, **options: Any) -> None:
         super().__init__(worker, **options)

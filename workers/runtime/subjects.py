@@ -114,6 +114,7 @@ def _build_query() -> QuerySet[Node, dict[str, Any]]:
     }
     times = ("last_seen_at", "left_at", "lost_at", "draining_at", "drained_at")
     columns = {subject.name: condition for subject, condition in conditions.items()}
-    return Node.objects.order_by("created_at", "pk").values(
+    rows: QuerySet[Node, dict[str, Any]] = Node.objects.order_by("created_at", "pk").values(
         "pk", "executors", "firewall", "preferences", *times, **columns
     )
+    return rows

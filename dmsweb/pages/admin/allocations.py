@@ -27,9 +27,9 @@ from dmsweb.pages.admin.columns import (
     render_with_note,
 )
 from dmsweb.pages.admin.filters import ChoiceFilter, DeploymentFilter, NodeFilter, OwnerFilter
-from dmsweb.pages.admin.nodes import GIB
 from dmsweb.pages.templatetags.dms import amount, badge, said, time_ago
 from node.admin import invoke_and_report
+from node.machine.rules.quantities import GIB
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.rules.states import get_state_label
 
