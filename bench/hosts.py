@@ -116,7 +116,7 @@ class Site:
         )
         return asked.sign(self.key).to_json()
 
-    def envelope(self) -> bytes:
+    def envelope(self, lifetime_s: float = 60.0) -> bytes:
         """Return a hello, signed."""
         self.nonce += 1
         token = tokens.issue_token(
@@ -135,7 +135,7 @@ class Site:
                 nonce=self.nonce,
                 now_ns=time.time_ns(),
                 payload={},
-                timeout_s=60.0,
+                timeout_s=lifetime_s,
                 topic=TOPIC,
                 capabilities=tokens.TokenList((token,)).encode(),
             )
