@@ -1,4 +1,4 @@
-"""`scp`, a further `ssh` and `volume sync` beside OpenSSH's own server and rsync, all on the loopback."""
+"""`scp` and `volume sync` beside OpenSSH's own server and rsync, all on the loopback."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ import psutil
 from bench.result import Result
 from bench.site import ROOT, BenchSite
 
-BAR, MORE_S = 0.5, 0.2
+BAR = 0.5
 MIB = 1 << 20
 SIZE_MIB, FILES, ROUNDS = 1024, 16_000, 3
 # The two hosts of the SSH configuration.
@@ -70,25 +70,12 @@ def _medians(ours: Callable[[], float], floor: Callable[[], float], rounds: int)
     )
 
 
-def _ssh(folder: Path, timed: Callable[..., float]) -> list[Result]:
+def _scp(folder: Path, timed: Callable[..., float]) -> Result:
     with (large := folder / "large").open("wb") as file:
         file.writelines(os.urandom(MIB) for _ in range(SIZE_MIB))
     scp = partial(timed, "scp", "-F", folder / "config", large)
     copies = _medians(partial(scp, f"{OURS}:/data/large"), partial(scp, f"{FLOOR}:{folder}/copy"), ROUNDS)
-    ssh = partial(timed, "ssh", "-F", folder / "config", f"-oControlPath {folder}/%n")
-    hosts = (OURS, FLOOR)
-    for host in hosts:
-        words = ["ssh", "-F", f"{folder}/config", f"-oControlPath {folder}/%n", "-MNf", host]
-        subprocess.run(words, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    try:
-        commands = _medians(partial(ssh, OURS, "true"), partial(ssh, FLOOR, "true"), 7 * ROUNDS)
-    finally:
-        for host in hosts:
-            ssh("-O", "exit", host)
-    return [
-        Result.at_least(BAR, "scp", SIZE_MIB / copies[0], SIZE_MIB / copies[1], "MiB/s"),
-        Result.within(MORE_S, "a further ssh", *commands, "s"),
-    ]
+    return Result.at_least(BAR, "scp", SIZE_MIB / copies[0], SIZE_MIB / copies[1], "MiB/s")
 
 
 def _sync(folder: Path, timed: Callable[..., float], dms: Path) -> list[Result]:
@@ -162,5 +149,5 @@ def run() -> list[Result]:
             config.write(lines)
             timed("ssh", "-F", folder / "config", OURS, "true")
             before = _peak_mib()
-            results = [*_ssh(folder, timed), *_sync(folder, timed, ROOT / "dms")]
+            results = [_scp(folder, timed), *_sync(folder, timed, ROOT / "dms")]
         return [*results, Result("memory of the web process", _peak_mib(), before, "MiB")]

@@ -550,6 +550,8 @@ class Numbers(BidNumbers):
     files_window_bytes: int = 2 * (1 << 20)  # the same for work on files
     exec_input_stall_s: float = 30.0
     exec_command_max_bytes: int = 65_536
+    ssh_shared_idle_s: float = 120.0  # on the person's computer; 0 turns shared connections off
+    ssh_shared_check_s: float = 10.0  # between two checks of a shared connection's login and deployment
 
     # Connections to ports of allocations.
     open_timeout_s: float = 10.0

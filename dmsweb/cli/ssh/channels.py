@@ -15,7 +15,9 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.exec.rules import SshCommand, is_locale_variable
 from dmsweb.cli.common.output import replace_control_characters
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.execute import EXEC
 from dmsweb.cli.ssh.terminal import RemoteTerminal, open_remote_terminal
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from workers.executors.sessions import SIGNALS
 from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
 
@@ -25,6 +27,7 @@ SIZE_MAX: Final = 1_000
 BUFFER_BYTES: Final = 1 << 20
 # After these the connection is of no use: the right has ended, or the deployment is gone.
 FINAL_STATUSES: Final = frozenset({401, 403, 404})
+END_S: Final = 5.0
 AGENT_FAILS: Final = b"\0\0\0\1\5"
 
 
@@ -36,6 +39,10 @@ class SshDestination:
     deployment: str
     allocation: str
     user: str = ""
+    # All channels go to one deployment, also if another takes its name. Until it is pinned, `deployment` is a name.
+    pinned: bool = True
+    # Whether the site has answered with one of FINAL_STATUSES.
+    refused: bool = False
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
 
     def build_request(self, **fields: object) -> dict[str, object]:
@@ -46,6 +53,31 @@ class SshDestination:
             "User": self.user,
             **fields,
         }
+
+    async def open_terminal(self, request: Mapping[str, object], stack: AsyncExitStack) -> RemoteTerminal:
+        """Begin the session of a request, which ends with `stack`. Raise Refusal."""
+        ticket = await asyncio.to_thread(lambda: self.session.call(EXEC, request))
+        if not self.pinned:
+            self.deployment, self.pinned = ticket["AllocationID"].partition("_")[0], True
+        return await stack.enter_async_context(open_remote_terminal(self.session, ticket["Path"]))
+
+    async def pin_deployment(self) -> None:
+        """Replace the name of the deployment with its id."""
+        if not self.pinned:
+            with suppress_missing_or_forbidden():  # a token may allow the behavior, and no list
+                self.deployment = (await asyncio.to_thread(self.session.deployment, self.deployment))["id"]
+            self.pinned = True
+
+    def disconnect_if_final(self, connection: asyncssh.connection.SSHConnection, refusal: Refusal) -> None:
+        """End the connection if no further channel would succeed."""
+        if refusal.status in FINAL_STATUSES:
+            self.refused = True
+            connection.disconnect(asyncssh.DISC_BY_APPLICATION, refusal.detail)
+
+    async def finish_tasks(self) -> None:
+        """Give the channels of a closed connection some time to end their sessions."""
+        if self.tasks:
+            await asyncio.wait(self.tasks, timeout=END_S)
 
     def spawn_task(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         """Begin a task that outlives the callback which begins it."""
@@ -130,9 +162,7 @@ class CommandChannel(asyncssh.SSHServerSession[bytes]):
         with suppress(BrokenPipeError):  # the client has closed the channel
             try:
                 async with AsyncExitStack() as stack:
-                    terminal = await stack.enter_async_context(
-                        open_remote_terminal(self._destination.session, await self._build_request(stack))
-                    )
+                    terminal = await self._destination.open_terminal(await self._build_request(stack), stack)
                     output = terminal.iter_output()
                     if channel.get_subsystem():
                         await _read_header(output)
@@ -144,8 +174,7 @@ class CommandChannel(asyncssh.SSHServerSession[bytes]):
                     f"dms: {replace_control_characters(refusal.detail_with_hint)}\r\n".encode()
                 )
                 channel.exit(EXIT_SSH_ERROR)
-                if refusal.status in FINAL_STATUSES:
-                    channel.get_connection().disconnect(asyncssh.DISC_BY_APPLICATION, refusal.detail)
+                self._destination.disconnect_if_final(channel.get_connection(), refusal)
 
     async def _build_request(self, stack: AsyncExitStack) -> dict[str, object]:
         """Return the request for what the client has asked for. Its agent is offered first, if it wants that."""
@@ -213,7 +242,7 @@ async def _read_header(output: AsyncIterator[tuple[str, bytes]]) -> Mapping[str,
 async def _offer_agent(destination: SshDestination, agent: str, stack: AsyncExitStack) -> str:
     """Offer the agent at this local path in the container, and return the path of its socket there."""
     request = destination.build_request(Files="agent", Command=["/"])
-    terminal = await stack.enter_async_context(open_remote_terminal(destination.session, request))
+    terminal = await destination.open_terminal(request, stack)
     output = terminal.iter_output()
     socket = (await _read_header(output))["socket"]
     stack.callback(destination.spawn_task(_serve_agent(terminal, output, agent)).cancel)

@@ -1,6 +1,6 @@
 """The settings with which OpenSSH reaches `NAME.dms`, as one block in a person's configuration.
 
-The block has no name of a deployment, so it never has to change. The host key lies beside it.
+The block has no name of a deployment, so it never has to change. The host key and `handover` lie beside it.
 """
 
 from __future__ import annotations
@@ -16,18 +16,30 @@ from capabilities.rules.product import INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.rules import SSH_SUFFIX
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.ssh import handover
+from dmsweb.client import saved_login
 
 # The name for the user that the container has by itself. `ssh` always sends one.
 DEFAULT_USER: Final = "default"
 HOST_KEY, KNOWN_HOSTS, ALIAS = "dms_host_key", "dms_known_hosts", "dms"
+HANDOVER_SOURCE, HANDOVER_COPY = Path(handover.__file__), "dms_handover.py"
 BEGIN, END = "# BEGIN dms ssh-config", "# END dms ssh-config"
 BLOCK: Final = re.compile(rf"^{BEGIN}\n.*?^{END}\n?", re.MULTILINE | re.DOTALL)
 
 
-def build_ssh_options(session: Session, folder: Path) -> dict[str, str]:
+def build_ssh_options(session: Session, folder: Path, handover_file: Path) -> dict[str, str]:
     """Return the options of `ssh` that all deployments share, but for the words at the end of `ProxyCommand`."""
     program = [sys.executable, "-P", "-m", "dmsweb"] if INSTALLED else [str(ROOT / "dms")]
     argv = [*program, "ssh", "--home", str(session.home.root), "--stdio", str(folder / HOST_KEY)]
+    if hasattr(os, "fork"):
+        argv = [
+            sys.executable,
+            "-I",
+            "-S",
+            str(handover_file),
+            str(session.home.root / saved_login.FILE),
+            *argv,
+        ]
     known_hosts = str(folder / KNOWN_HOSTS)
     if not all(word.isprintable() for word in argv) or not {'"', "\\", "$"}.isdisjoint(known_hosts):
         raise Refusal(
@@ -85,6 +97,11 @@ def ensure_host_key(folder: Path) -> None:
     private = key.private_bytes(forms.Encoding.PEM, forms.PrivateFormat.OpenSSH, forms.NoEncryption())
     _write_atomically(folder / HOST_KEY, private)
     _write_atomically(folder / KNOWN_HOSTS, b"%s %s\n" % (ALIAS.encode(), public))
+
+
+def copy_handover(folder: Path) -> None:
+    """Put `handover` beside a configuration. The path of the original changes with the version of Python."""
+    _write_atomically(folder / HANDOVER_COPY, HANDOVER_SOURCE.read_bytes())
 
 
 def _write_atomically(file: Path, data: bytes, mode: int = 0o600) -> None:

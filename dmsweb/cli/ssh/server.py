@@ -1,11 +1,10 @@
-"""The SSH server behind `ProxyCommand`. It serves one connection, on standard input and output.
+"""The SSH server behind `ProxyCommand`. It serves one connection, on the pipes of `ssh`.
 
-It asks for no key: only the `ssh` that has started it can reach it, and the site checks the login for each channel.
+It asks for no key: only that `ssh` can reach it, and the site checks the login for each channel.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
 import socket
 import threading
@@ -17,7 +16,7 @@ import asyncssh
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.port.forward import ForwardTarget
-from dmsweb.cli.ssh.channels import FINAL_STATUSES, CommandChannel, ForwardedChannel, SshDestination
+from dmsweb.cli.ssh.channels import CommandChannel, ForwardedChannel, SshDestination
 from dmsweb.cli.ssh.config import DEFAULT_USER
 
 CHUNK_BYTES: Final = 1 << 18
@@ -25,7 +24,6 @@ CHUNK_BYTES: Final = 1 << 18
 CIPHERS: Final = ("aes128-gcm@openssh.com", "aes256-gcm@openssh.com")
 # The client reports a closed output pipe only to a server whose version begins with "OpenSSH".
 VERSION: Final = "OpenSSH_compatible dms"
-END_S: Final = 5.0
 
 
 class ProxySshServer(asyncssh.SSHServer):
@@ -49,21 +47,27 @@ class ProxySshServer(asyncssh.SSHServer):
         self, dest_host: str, dest_port: int, orig_host: str, orig_port: int
     ) -> ForwardedChannel:
         to = self._destination
-        new = ForwardTarget(to.session, to.deployment, to.allocation, dest_port, dest_host)
         try:
+            await to.pin_deployment()
+            new = ForwardTarget(to.session, to.deployment, to.allocation, dest_port, dest_host)
             return ForwardedChannel(to, await self._targets.setdefault((dest_host, dest_port), new).connect())
         except Refusal as refusal:
-            if refusal.status in FINAL_STATUSES:
-                self._connection.disconnect(asyncssh.DISC_BY_APPLICATION, refusal.detail)
+            to.disconnect_if_final(self._connection, refusal)
             raise asyncssh.ChannelOpenError(asyncssh.OPEN_CONNECT_FAILED, refusal.detail) from None
 
 
 async def serve_ssh_on_stdio(destination: SshDestination, host_key: Path) -> None:
     """Serve the client until it leaves."""
+    await serve_ssh(destination, host_key, os.dup(0), os.dup(1))
+    await destination.finish_tasks()
+
+
+async def serve_ssh(destination: SshDestination, host_key: Path, stdin: int, stdout: int) -> None:
+    """Serve the client at two file descriptors until it leaves. They are closed afterwards."""
     ours, theirs = socket.socketpair()
-    for work in (_read_input, _write_output):
-        threading.Thread(target=work, args=(theirs,), daemon=True).start()
-    with suppress(asyncssh.Error, ConnectionError):  # the client says what has gone wrong
+    threading.Thread(target=_read_input, args=(theirs.dup(), stdin), daemon=True).start()
+    threading.Thread(target=_write_output, args=(theirs, stdout), daemon=True).start()
+    with ours, suppress(asyncssh.Error, ConnectionError):  # the client says what has gone wrong
         connection = await asyncssh.run_server(
             ours,
             server_factory=lambda: ProxySshServer(destination),
@@ -78,19 +82,19 @@ async def serve_ssh_on_stdio(destination: SshDestination, host_key: Path) -> Non
             x509_trusted_certs=None,
         )
         await connection.wait_closed()
-    if destination.tasks:
-        await asyncio.wait(destination.tasks, timeout=END_S)
 
 
-def _read_input(link: socket.socket) -> None:
-    with suppress(OSError):
-        while data := os.read(0, CHUNK_BYTES):
+def _read_input(link: socket.socket, descriptor: int) -> None:
+    with link, suppress(OSError):
+        while data := os.read(descriptor, CHUNK_BYTES):
             link.sendall(data)
         link.shutdown(socket.SHUT_WR)
+    os.close(descriptor)
 
 
-def _write_output(link: socket.socket) -> None:
-    with suppress(OSError):
+def _write_output(link: socket.socket, descriptor: int) -> None:
+    with link, suppress(OSError):
         while data := memoryview(link.recv(CHUNK_BYTES)):
             while data:
-                data = data[os.write(1, data) :]
+                data = data[os.write(descriptor, data) :]
+    os.close(descriptor)

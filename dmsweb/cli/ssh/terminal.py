@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
@@ -13,7 +13,6 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.execute import EXEC
 from dmsweb.cli.deployment.terminal import connect_site_websocket
 from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.sockets import FIRST_WINDOW_BYTES, build_websocket_refusal
@@ -89,11 +88,8 @@ class RemoteTerminal:
 
 
 @asynccontextmanager
-async def open_remote_terminal(
-    session: Session, request: Mapping[str, object]
-) -> AsyncIterator[RemoteTerminal]:
-    """Begin the session that a request for a command describes, and end it afterwards. Raise Refusal."""
-    path = await asyncio.to_thread(lambda: session.call(EXEC, request)["Path"])
+async def open_remote_terminal(session: Session, path: str) -> AsyncIterator[RemoteTerminal]:
+    """Begin the session at the path of a ticket, and end it afterwards. Raise Refusal."""
     try:
         socket = await connect_site_websocket(session.client, f"{path}?window={OUTPUT_WINDOW_BYTES}")
     except (InvalidHandshake, InvalidURI, OSError, TimeoutError) as error:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
+from functools import partial
 from pathlib import Path
 
 import click
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.rules import SSH_SUFFIX
@@ -20,7 +22,7 @@ from dmsweb.cli.deployment.project import (
     resolve_deployment_and_services,
 )
 from dmsweb.cli.deployment.services import resolve_replica_names
-from dmsweb.cli.ssh import config
+from dmsweb.cli.ssh import config, handover
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.saved_login import SavedLogin
 
@@ -73,7 +75,7 @@ def ssh(
 ) -> None:
     """Become `ssh`, which starts this verb again with --stdio."""
     if host_key:
-        _serve(session, host_key, *(_resolve_ssh_host(session, host) if host else (deployment, service)))
+        _serve(session, host_key, host, deployment, service)
         return
     if not shutil.which("ssh"):
         hint = f"install OpenSSH's client, or use {DMS} exec"
@@ -82,7 +84,9 @@ def ssh(
     with suppress_missing_or_forbidden():  # a token may allow the behavior, and no list
         deployment = session.deployment(deployment)["id"]
     config.ensure_host_key(folder := _get_ssh_folder())
-    options = config.build_ssh_options(session, folder) | {"User": user or config.DEFAULT_USER}
+    options = config.build_ssh_options(session, folder, config.HANDOVER_SOURCE) | {
+        "User": user or config.DEFAULT_USER
+    }
     options["ProxyCommand"] += f" {config.escape_ssh_tokens(shlex.join([deployment, *services]))}"
     argv = ["ssh", "-F", os.devnull, *(f"-o{name} {value}" for name, value in options.items())]
     argv += [flag for flag, wanted in (("-N", no_command), ("-A", agent), ("-t", tty)) if wanted]
@@ -105,20 +109,33 @@ def _resolve_ssh_host(session: Session, host: str) -> tuple[str, str]:
     return (deployment, service) if deployment and not deployment_exists(session, name) else (name, "")
 
 
-def _serve(session: Session, host_key: Path, deployment: str, service: str) -> None:
+def _resolve_target(session: Session, host: str, deployment: str, service: str) -> tuple[str, str]:
+    """Return the id of the deployment and the name of the allocation for a host, or else for the two names."""
+    if host:
+        deployment, service = _resolve_ssh_host(session, host)
+    with suppress_missing_or_forbidden():  # a token may allow the behavior, and no list
+        deployment = session.deployment(deployment)["id"]
+    return deployment, resolve_replica_names(session, deployment, [service])[0] if service else ""
+
+
+def _serve(session: Session, host_key: Path, host: str, deployment: str, service: str) -> None:
     import asyncio
 
     from dmsweb.cli.ssh.channels import SshDestination  # they load asyncssh
     from dmsweb.cli.ssh.server import serve_ssh_on_stdio
+    from dmsweb.cli.ssh.sharing import SharedServer, fork_server
 
     if not host_key.exists():
         raise Refusal("not_found", f"the host key {host_key} is gone", hint=f"{DMS} ssh-config makes another")
-    with (
-        suppress_missing_or_forbidden()
-    ):  # all channels go to one deployment, also if another one takes its name
-        deployment = session.deployment(deployment)["id"]
-    allocation = resolve_replica_names(session, deployment, [service])[0] if service else ""
-    asyncio.run(serve_ssh_on_stdio(SshDestination(session, deployment, allocation), host_key))
+    resolve = partial(_resolve_target, session, host, deployment, service)
+    socket_path = os.environ.get(handover.SOCKET_VARIABLE)
+    if not (socket_path and NUMBERS.ssh_shared_idle_s):
+        asyncio.run(serve_ssh_on_stdio(SshDestination(session, *resolve()), host_key))
+        return
+    name = host.removesuffix(SSH_SUFFIX) or deployment
+    plain_name = "" if service or "." in name or "/" in name else name
+    with fork_server() as parent:
+        SharedServer(session, host_key, resolve, plain_name).run(Path(socket_path), parent)
 
 
 @cli_command(
@@ -143,8 +160,11 @@ def ssh_config(session: Session, remove: bool, only_print: bool, file: Path | No
         hint = f"{DMS} login {session.url} stores one"
         raise Refusal("no_login", f"an editor needs a stored login at {session.url}", hint=hint)
     try:
-        new = "" if remove else config.format_config_block(config.build_ssh_options(session, file.parent))
-        if new:
+        new = ""
+        if not remove:
+            options = config.build_ssh_options(session, file.parent, file.with_name(config.HANDOVER_COPY))
+            new = config.format_config_block(options)
+            config.copy_handover(file.parent)
             config.ensure_host_key(file.parent)
         changed = not only_print and config.write_config_block(file, new)
     except OSError as error:
