@@ -73,10 +73,9 @@ class DeploymentAdvancer:
                 # Check and clear `_busy` under one lock, or a deployment submitted in between would be missed.
                 has_next_round = bool(due and self._due)
                 self._busy = has_next_round
-                has_several_deployments = len(due.keys() | self._due.keys()) > 1
             if has_next_round:
                 pause_s = 0.0
-                if has_several_deployments:
+                if len(due) > 1:  # after the first deployment of a burst, the container engine is still idle
                     pause_s = min(PAUSE_MAX_S, PAUSE_FACTOR * (time.monotonic() - started_at))
                 self._spawn(partial(self._run_round, pause_s))
 
