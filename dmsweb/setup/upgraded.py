@@ -31,7 +31,7 @@ FIRST_MISSING_MIGRATION: Final = {
     "0.1": "0018_manifest_from_rows",
     "0.2": "0036_person_of_a_job",
     "0.3": "0068_release_0_4",
-    "0.4": "0069_paused_work",
+    "0.4": "0069_release_0_5",
 }
 SUPPLIES: Final = (
     "DMS_OPEN_CONNECTIONS_MAX",

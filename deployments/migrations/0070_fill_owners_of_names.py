@@ -2,6 +2,8 @@
 
 A name whose owner cannot be told gets the owner of the work. The next run is then refused with the reason, instead of
 taking what somebody else publishes under that name. No ensemble changes, so no container is replaced.
+
+This is apart from the schema's migration, because PostgreSQL alters no table whose foreign keys the transaction has changed.
 """
 
 import re
@@ -158,6 +160,6 @@ def fill_owners(apps: Any, schema_editor: Any) -> None:
 
 
 class Migration(migrations.Migration):
-    dependencies = [("deployments", "0070_owners_of_names")]
+    dependencies = [("deployments", "0069_release_0_5")]
 
     operations = [migrations.RunPython(fill_owners, migrations.RunPython.noop)]
