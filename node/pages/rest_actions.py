@@ -14,7 +14,7 @@ from typing import Annotated, Any, ClassVar
 
 from django.http import Http404
 from pydantic import Field, create_model
-from rest_framework import viewsets
+from rest_framework import serializers, viewsets
 from rest_framework.decorators import action
 from rest_framework.request import Request
 from rest_framework.response import Response
@@ -30,6 +30,7 @@ from node.actors.rules.impact import ASK, CONFIRM_HEADER, build_warning_headers
 from node.actors.rules.message import Message
 from node.actors.rules.parsing import parse_request
 from node.pages.api_forms import ApiForm, build_api_url
+from node.pages.rest_fields import select_fields
 
 RequestFields = Mapping[str, Any]
 # DRF's routers know these by name; each has a method and a title. Any other verb is `POST <row>/<name>/`.
@@ -137,6 +138,14 @@ class Verbs(viewsets.GenericViewSet[Any]):
     def key(self) -> str:
         """The part of the address that names the row."""
         return str(self.kwargs[self.lookup_url_kwarg or self.lookup_field])
+
+    def get_serializer(self, *args: Any, **kwargs: Any) -> serializers.BaseSerializer[Any]:
+        """Return the serializer. A `GET` of one row may choose its fields with `?fields=`."""
+        serializer = super().get_serializer(*args, **kwargs)
+        names = self.request.query_params.get("fields") if args and self.action == "retrieve" else None
+        if names and isinstance(serializer, serializers.Serializer):
+            select_fields(serializer, names)
+        return serializer
 
     def row(self) -> RequestFields:
         """Return the members that name the row of the address."""

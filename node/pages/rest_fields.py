@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 from django.db.models import Model
 from rest_framework import serializers, viewsets
 
+from capabilities.rules.refusal import Refusal
 from node.actors.rules.message import Message
 from node.pages.rules.states import get_state_label
 
@@ -29,6 +30,18 @@ class StateField(serializers.CharField):
     def to_representation(self, value: str) -> str:
         """Return the word."""
         return get_state_label(value)
+
+
+def select_fields(serializer: serializers.Serializer[Row], names: str) -> None:
+    """Keep only the fields with these names, which commas separate. The others then cost no queries."""
+    wanted = {name.strip() for name in names.split(",")}
+    if unknown := wanted - set(serializer.fields):
+        detail = f"fields: there is no field {min(unknown)[:60]!r}"
+        raise Refusal(
+            "invalid_request", detail, status=400, hint=f"choose from {', '.join(serializer.fields)}"
+        )
+    for name in set(serializer.fields) - wanted:
+        del serializer.fields[name]
 
 
 class MessageViewSet(viewsets.ReadOnlyModelViewSet[Row]):

@@ -176,11 +176,16 @@ class RunWatcher:
             if self._should_attach():
                 self._print_ports()
                 self._attach()
-        elif not self.attached and (has_changed or not self.followers or self.followers[-1].has_ended):
+        elif not self.attached and self._may_have_new_instance(has_changed):
             self._follow_current_instance()
         if document["status"] == "Running" and "ports" not in self.said:
             self._print_ports()
         return document
+
+    def _may_have_new_instance(self, has_status_changed: bool) -> bool:
+        if not self.followers:
+            return self.status != "Preparing"
+        return self.status != "ShuttingDown" and (has_status_changed or self.followers[-1].has_ended)
 
     def _fetch_allocations(self) -> list[answers.Allocation]:
         """Return the allocations. They are read at most once after each reading of the deployment."""

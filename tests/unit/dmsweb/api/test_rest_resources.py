@@ -113,6 +113,20 @@ def test_each_sees_their_own_and_a_root_sees_all(here, people):
     assert len(items(alice, "grants/")) == 1
 
 
+def test_chosen_fields_of_a_deployment_cost_fewer_queries(here, people, django_assert_max_num_queries):
+    alice = bearer(people["alice"].user)
+    path = f"/api/v1/deployments/{Deployment.objects.filter(owner=people['alice'])[0].pk}/"
+    with CaptureQueriesContext(connection) as queries:
+        whole = alice.get(path).json()
+    with django_assert_max_num_queries(len(queries) // 2):
+        chosen = alice.get(path, {"fields": "status,reason"}).json()
+    assert chosen == {"status": whole["status"], "reason": whole["reason"]}
+    refused = alice.get(path, {"fields": "status,colour"})
+    assert refused.status_code == 400
+    assert "colour" in refused.json()["detail"] and "outcome" in refused.json()["hint"]
+    assert bearer(people["bob"].user).get(path, {"fields": "status"}).status_code == 404
+
+
 def test_to_a_stranger_it_does_not_exist(here, people):
     alice, bob = bearer(people["alice"].user), bearer(people["bob"].user)
     deployment = Deployment.objects.filter(owner=people["alice"])[0]
