@@ -1,22 +1,33 @@
-"""The commands of the guide, typed page by page, and the words that Troubleshooting quotes."""
+"""The commands of the guide, typed page by page, their output, and the words that Troubleshooting quotes."""
 
 from __future__ import annotations
 
 import os
 import shlex
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import yaml
 
-from tests.support.guide import Typed, guide_pages, steps_of
-from tests.support.require import ROOT
-from tests.support.site import Site
+from tests.e2e.conftest import QUICK
+from tests.e2e.working import free_the_disk, leave_nothing, onboard_when_free
+from tests.support.guide import (
+    Command,
+    clean_output,
+    guide_pages,
+    list_stale_lines,
+    steps_of,
+    write_outputs,
+)
+from tests.support.require import ROOT, require
+from tests.support.site import Site, running_site
 
+IS_RECORDING = os.environ.get("RECORD_GUIDE") == "1"
 TROUBLESHOOTING = (ROOT / "docs/guide/troubleshooting.md").read_text(encoding="utf-8")
-WELL = {"image": "dms.local/base:1", "command": "sleep 600", "init": True}
-# The words of the page, and a service that earns them.
+WORKING = {"image": "dms.local/base:1", "command": "sleep 600", "init": True}
+# Each message that the page quotes, with a service that causes it.
 BROKEN: dict[str, dict[str, object]] = {
     "no machine is this large": {"mem_limit": "4096g"},
     "there is no secret": {"environment": {"KEY": "${secret:NOBODY_HAS_SET_IT}"}},
@@ -27,57 +38,98 @@ BROKEN: dict[str, dict[str, object]] = {
 }
 
 
-def readings() -> list[list[Path]]:
+@pytest.fixture(scope="module")
+def named_site() -> Iterator[Site]:
+    """A site with the name that the guide gives it, so that no output depends on this machine's host name."""
+    require("docker")
+    with running_site({**QUICK, "DMS_SITE_NAME": "physics-lab"}) as running:
+        onboard_when_free(running)
+        yield running
+
+
+@pytest.fixture
+def site(named_site: Site) -> Iterator[Site]:
+    """The site without the work of earlier tests, which would appear in the recorded lists."""
+    yield named_site
+    leave_nothing(named_site)
+    free_the_disk(named_site)
+
+
+def group_pages() -> list[list[Path]]:
     """The pages about the deployment `demo` are read in their order. A reader may begin at any other page."""
+    pages = [page for page in guide_pages() if any(steps_of(page))]
     about_demo = [
         page
-        for page in guide_pages()
-        if any(" demo" in step.line for step in steps_of(page) if isinstance(step, Typed))
+        for page in pages
+        if any(" demo" in step.line for step in steps_of(page) if isinstance(step, Command))
     ]
-    return [about_demo, *([page] for page in guide_pages() if page not in about_demo and any(steps_of(page)))]
+    return [about_demo, *([page] for page in pages if page not in about_demo)]
 
 
-@pytest.mark.parametrize("pages", readings(), ids=lambda pages: pages[0].stem)
+def run_command(site: Site, folder: Path, line: str) -> str:
+    """Run a line in a shell, and return both of its output streams as a page would show them."""
+    process = subprocess.run(
+        ["bash", "-o", "pipefail", "-c", line],
+        cwd=folder,
+        env={**os.environ, **site.environment, "DMS_HOME": str(site.home)},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=240,
+        check=False,
+    )
+    assert process.returncode == 0, f"{line}\n{process.stdout}"
+    replacements = {
+        str(site.home): "~/.dms",
+        str(folder): "~/dmsweb",
+        str(ROOT / "dms"): "./dms",
+        f":{site.document['port']}": ":8765",
+    }
+    return clean_output(process.stdout, replacements)
+
+
+@pytest.mark.parametrize("pages", group_pages(), ids=lambda pages: pages[0].stem)
 def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Path, pages: list[Path]) -> None:
     launcher = tmp_path / "dms"
     launcher.write_text(f'#!/bin/sh\nexec {shlex.quote(str(ROOT / "dms"))} "$@"\n')
     launcher.chmod(0o755)
+    mismatches = []
     for page in pages:
+        outputs = []
         for step in steps_of(page):
-            if not isinstance(step, Typed):
+            if not isinstance(step, Command):
                 (tmp_path / step.path).parent.mkdir(exist_ok=True)
                 (tmp_path / step.path).write_text(step.text)
                 continue
-            done = subprocess.run(
-                ["bash", "-o", "pipefail", "-c", step.line],
-                cwd=tmp_path,
-                env={**os.environ, **site.environment, "DMS_HOME": str(site.home)},
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                text=True,
-                timeout=240,
-                check=False,
-            )
-            assert done.returncode == 0, f"{page.name}: {step.line}\n{done.stdout}\n{done.stderr}"
+            output = run_command(site, tmp_path, step.line)
             if step.line.endswith("starts.txt"):
-                assert len(done.stdout.splitlines()) == 2, "the volume has not outlived its deployment"
+                assert len(output.splitlines()) == 2, "the volume has not outlived its deployment"
             if step.line == "./dms logs client":
-                assert "the key is ***" in done.stdout
+                assert "the key is ***" in output
             if step.line == "./dms deploy -f demo.yaml --wait":
-                assert "open web in a browser" in done.stdout
+                assert "open web in a browser" in output
+            if step.shown_output is not None:
+                outputs.append(output)
+                if stale_lines := list_stale_lines(step.shown_output, output):
+                    mismatches.append(f"{page.name} shows {stale_lines}, but `{step.line}` prints:\n{output}")
+        if IS_RECORDING:
+            write_outputs(page, outputs)
+    if mismatches and not IS_RECORDING:
+        pytest.fail("\n".join([*mismatches, "If that is intended, repeat this test with RECORD_GUIDE=1."]))
 
 
 @pytest.mark.parametrize("words", BROKEN)
-def test_a_broken_deployment_says_what_the_page_quotes_and_apply_mends_it(
+def test_a_broken_deployment_says_what_the_page_quotes_and_apply_fixes_it(
     site: Site, tmp_path: Path, words: str
 ) -> None:
     assert f"| `{words}`" in TROUBLESHOOTING
     file, name = tmp_path / "broken.yaml", words.replace(" ", "-")
-    file.write_text(yaml.safe_dump({"name": name, "services": {"web": WELL | BROKEN[words]}}))
+    file.write_text(yaml.safe_dump({"name": name, "services": {"web": WORKING | BROKEN[words]}}))
     deployed = site.cli("deploy", "-f", str(file), "--wait", check=False)
     assert deployed.returncode != 0
     assert words in deployed.stdout + deployed.stderr + site.cli("show", name, check=False).stdout
-    file.write_text(yaml.safe_dump({"name": name, "services": {"web": WELL}}))
+    file.write_text(yaml.safe_dump({"name": name, "services": {"web": WORKING}}))
     site.cli("apply", "-f", str(file), "--wait")
     shown = site.json("show", name)
     assert (shown["status"], "sleep" in shown["source"]) == ("Running", True)
