@@ -122,7 +122,7 @@ class ContextAdmin(ReadOnlyAdmin):
 
 @admin.register(AuditSeal)
 class AuditSealAdmin(ReadOnlyAdmin):
-    """Seals of the audit log, which `./dms audit verify` checks."""
+    """Seals of the audit log, which `./dms activity verify` checks."""
 
     list_display = ["number", "entries", "last_at", "sealed_at", "digest"]
     exclude = ["leaves"]

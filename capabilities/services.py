@@ -202,7 +202,7 @@ def revoke_issued_token(row: Token, key: Signer | None = None) -> tokens.Token:
     if not row.context:
         return revoke_issued_tokens([row])[0]
     # Sign outside a transaction: a hardware wallet waits until somebody confirms.
-    key = key or require_unattended_signer(row.context, f"{DMS} cap revoke {row.pk}")
+    key = key or require_unattended_signer(row.context, f"{DMS} people cap revoke {row.pk}")
     revocation = tokens.issue_revocation(key, tokens.Token.parse(row.document))
     add_anchors(row.context, revoke=(revocation,))
     return revocation

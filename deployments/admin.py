@@ -327,7 +327,7 @@ class SecretAdmin(ReadOnlyAdmin):
 
 @admin.register(VmImage)
 class VmImageAdmin(ReadOnlyAdmin):
-    """Disk images of virtual machines; people add them on the page of images or with `./dms vm image add`."""
+    """Disk images of virtual machines; people add them on the page Images or with `./dms deployments vm image add`."""
 
     list_display = ["name", "owner", "state", "size_bytes", "url", "created_at"]
     list_select_related = ["owner"]
@@ -344,7 +344,7 @@ class AllocationSecretsAdmin(ReadOnlyAdmin):
 
 @admin.register(Sharing)
 class SharingAdmin(ReadOnlyAdmin):
-    """People with whom deployments are shared; owners change that on the deployment's page or with `./dms share`."""
+    """People with whom a deployment is shared; its owner changes that on its page or with `./dms deployments share`."""
 
     list_display = ["deployment", "identity", "level"]
     list_filter = ["level"]

@@ -472,7 +472,7 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
     )
     @action(detail=True, filterset_fields=(), search_fields=())
     def results(self, request: Request, pk: str = "") -> HttpResponseBase:
-        """Download the results as a tar archive. Until they are there, the answer is 503 with Retry-After."""
+        """Download the results as a tar archive. Until they are there, the response is 503 with Retry-After."""
         deployment = deployment_get(get_caller_identity(request), self.key, to=EXEC)
         return send_results(
             request, require_final_allocation(deployment, request.query_params.get("allocation", ""))

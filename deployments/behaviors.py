@@ -267,7 +267,7 @@ def _read_log_tail(allocation: Allocation, query: LogQuery, notices: list[str] |
 def deployment_logs(call: Call, request: messages.DeploymentLogsRequest) -> messages.DeploymentLogsResponse:
     """Return lines of an allocation's log.
 
-    The node also writes the whole log to its disk, and the answer names the folder.
+    The node also writes the whole log to its disk, and the response names the folder.
     """
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
     allocation = get_allocation_by_name(deployment, request.allocation_name, replaced=True)

@@ -27,7 +27,7 @@ PUBLIC_HELP = (
 OUTCOME_HELP = f"How the deployment has ended: {', '.join(Outcome)}; left out until it ends."
 PULL_HELP = "Ask the registries for the images that the tags name now, and run those."
 AGREED_HELP = "Deploy it also if it costs more than the amount above which you want to be asked."
-AFTER_HELP = "It holds no room until these have ended, and then waits in the queue."
+AFTER_HELP = "It holds no capacity until these have ended, and then waits in the queue."
 MACHINES_HELP = "Whose machines it may use: this site's `own`, also those of `accepted` sites, or `any`."
 UPLOAD_HELP = "For a compose file: the id of the upload with its project folder."
 ON_HELP = "Run only on this machine or site: a name from the list of machines, a peer id or a DID."
@@ -41,7 +41,7 @@ ORIGINAL_STATES = (
     "Completed",
 )  # fmt: skip
 GO_ZEROS = (0, "", "0001-01-01T00:00:00Z")
-SILENT_HELP = "Its sites and nodes that do not answer at present. They get the wish when they are back."
+SILENT_HELP = "Its sites and nodes that do not answer. They get the desired state when they are back."
 UNREACHED_HELP = "Sites and nodes that could not be told yet to stop their part of the deployment."
 
 
@@ -119,7 +119,7 @@ class NewDeploymentResponse(Message):
     warnings: list[Shaped[Doubt]] = Field(
         default_factory=list,
         alias="Warnings",
-        description="Members without effect and other doubtful parts: path, line, column, message, hint.",
+        description="Validation warnings, such as fields without effect: path, line, column, message, hint.",
     )
     replaced: list[str] = Field(
         default_factory=list,
@@ -135,7 +135,7 @@ class NewDeploymentResponse(Message):
 
 
 class DeploymentListRequest(Message):
-    """Filters, order and page of the list; every member is optional."""
+    """Filters, order and page of the list; every field is optional."""
 
     metadata: dict[str, str] = Field(default_factory=dict, alias="Metadata")
     limit: int = Field(100, alias="Limit", ge=0, le=1000, description="0: the default.")
@@ -196,7 +196,7 @@ class ShutdownRequest(DeploymentRequest):
 
 
 class DeploymentStatusRequest(DeploymentRequest):
-    """A deployment, by id or name, and whether the answer includes what it uses, and the engine's next step."""
+    """A deployment, by id or name, and whether the response includes what it uses, and the engine's next step."""
 
     include_usage: bool = Field(False, alias="IncludeUsage")
     include_plan: bool = Field(False, alias="IncludePlan")
@@ -312,7 +312,7 @@ class DeploymentLogsResponse(Message):
 
 
 class DeploymentInfoRequest(DeploymentStatusRequest):
-    """A deployment, by id or name, and what the answer includes."""
+    """A deployment, by id or name, and what the response includes."""
 
     include_logs: bool = Field(False, alias="IncludeLogs")
     include_replaced: bool = Field(
@@ -322,7 +322,7 @@ class DeploymentInfoRequest(DeploymentStatusRequest):
 
 
 class TimelineEntry(TypedDict):
-    """One line of a deployment's timeline. The members of `data` depend on its `kind`."""
+    """One line of a deployment's timeline. The fields of `data` depend on its `kind`."""
 
     at: str
     actor: str
@@ -332,7 +332,7 @@ class TimelineEntry(TypedDict):
 
 
 class DeploymentInfoResponse(Message):
-    """Status, manifest, allocations and timeline in one answer."""
+    """Status, manifest, allocations and timeline in one response."""
 
     id: str = Field(alias="ID")
     name: str = Field(alias="Name")

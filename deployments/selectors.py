@@ -242,7 +242,7 @@ def _build_not_found_refusal(identity: Identity, key: str) -> Refusal:
     )
     own = Array.objects.filter(Q(name=key) | _build_id_prefix_filter(key), owner=identity)
     if not get_scoped_deployment_id(identity) and own.exists():
-        refusal.hint = f"that is an array; {DMS} array --help lists the commands for it"
+        refusal.hint = f"that is an array; {DMS} deployments array --help lists the commands for it"
     return refusal
 
 

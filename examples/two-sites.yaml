@@ -2,7 +2,8 @@
 #
 # `spread` puts no two nodes on the same machine: with only one that bids, nothing is placed and the reason says so.
 # `weights` say what a bid's cost is made of: here a short way counts most, and what it costs not at all. An edge
-# says how near the two must be. `./dms plan` shows the choice beforehand, `./dms get bids two-sites` afterwards.
+# says how near the two must be. `./dms deployments plan` shows the choice beforehand,
+# and `./dms deployments get bids two-sites` afterwards.
 version: "V1"
 
 metadata:

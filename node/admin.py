@@ -335,7 +335,7 @@ class NodeEventAdmin(ReadOnlyAdmin):
 
 @admin.register(LoggerSettings)
 class LoggerSettingsAdmin(ReadOnlyAdmin):
-    """Logging settings of the nodes; a behavior or `./dms logger` changes them. The key is never shown."""
+    """Logging settings of the nodes; a behavior or `./dms site logger` changes them. The key is never shown."""
 
     list_display = ["node", "level", "url", "elastic_enabled", "apm_url", "updated_at"]
 

@@ -40,7 +40,7 @@ RULES: list[RetentionRule] = [
     ),
     MaxCountRule(
         model="node.BackupRun",
-        why="the newest backups and the newest proofs",
+        why="the newest backups and the newest restore tests",
         per="kind",
         most=NUMBERS.backup_runs_kept,
     ),

@@ -111,7 +111,7 @@ def load_context(name: str) -> CapabilityContext:
     row = _find_context_row(name)
     if row is None:
         refusal = not_found("context", name)
-        refusal.hint = f"`{DMS} cap new NAME` creates one; existing contexts: " + ", ".join(
+        refusal.hint = f"`{DMS} people cap new NAME` creates one; existing contexts: " + ", ".join(
             list_context_names()
         )
         raise refusal
@@ -175,7 +175,7 @@ def require_peers_not_ended(dids: Iterable[str]) -> None:
                 "peer_ended",
                 f"this site has ended {did}: it can get no rights here until it is invited again",
                 status=409,
-                hint=f"{DMS} invite --can PATH, and {DMS} join LINK there",
+                hint=f"{DMS} machines invite --can PATH, and {DMS} machines join LINK there",
             )
 
 
@@ -266,7 +266,7 @@ def context_load(name: str, data: bytes) -> Anchors:
         raise Refusal(
             "bad_context",
             f"bad context: the file belongs to {did}, the context {name} to {context.did}",
-            hint=f"import its key (`{DMS} key import`), then `{DMS} cap new NAME --key KEY`",
+            hint=f"import its key (`{DMS} people key import`), then `{DMS} people cap new NAME --key KEY`",
         )
     revocations = tuple(entry for entry in anchors.revoked.values() if isinstance(entry, Token))
     return add_anchors(

@@ -36,7 +36,7 @@ _fields: dict[type[models.Model], tuple[str, ...]] = {}
 
 
 class ChangedRow(TypedDict, total=False):
-    """A row that an invocation has changed. A last entry with only `left_out` counts those that had no room."""
+    """A row that an invocation has changed. A last entry with only `left_out` counts those that did not fit."""
 
     object: str
     key: str

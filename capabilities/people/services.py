@@ -104,7 +104,7 @@ def get_visible_team(identity: Identity, name: str) -> Team:
     if row is None:
         refusal = not_found("team", name[:130])
         refusal.hint = (
-            f"give it as ORGANISATION/TEAM; `{DMS} team list` shows the teams of your organisations"
+            f"give it as ORGANISATION/TEAM; `{DMS} people team list` shows the teams of your organisations"
         )
         raise refusal
     return row
@@ -236,7 +236,7 @@ def set_team_member(identity: Identity, name: str, member: Identity, role: Role 
             "not_a_member",
             f"{member} is not a member of {team.organisation}",
             status=409,
-            hint=f"add them first: {DMS} team member {team.organisation} {member} member",
+            hint=f"add them first: {DMS} people team member {team.organisation} {member} member",
         )
     TeamMembership.objects.update_or_create(team=team, identity=member, defaults={"role": role})
 

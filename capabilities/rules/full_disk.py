@@ -96,9 +96,9 @@ def build_disk_full_refusal(place: Path | None) -> Refusal:
         CODE,
         what,
         status=507,
-        hint=f"make {needed} MiB of room there: delete files, volumes ({DMS} volume list), images "
-        f"({DMS} image list) or ended deployments ({DMS} prune). Then the site continues by itself. "
-        "Running workloads are not affected",
+        hint=f"free {needed} MiB there: delete files, volumes ({DMS} volumes list), "
+        f"images ({DMS} machines image list) or ended deployments ({DMS} deployments prune). "
+        "Then the site continues by itself. Running workloads are not affected",
     )
 
 

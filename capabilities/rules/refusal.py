@@ -31,7 +31,7 @@ class ReasonDocument(TypedDict, total=False):
 
 
 class ProblemDocument(TypedDict, total=False):
-    """A refusal as JSON, after RFC 9457. Some refusals have further members."""
+    """A refusal as JSON, after RFC 9457. Some refusals have further fields."""
 
     type: str
     title: str

@@ -70,7 +70,7 @@ def reissue_token(row: Token, key: Signer) -> SignedToken:
         f"the token {row.pk} rests on tokens that were given to {row.context}, and none of these lasts longer",
         status=409,
         hint="ask their issuer to renew them, and then anchor the new ones: "
-        f"{DMS} cap anchor -c {row.context} --provide TOKENS",
+        f"{DMS} people cap anchor -c {row.context} --provide TOKENS",
     )
 
 
@@ -122,21 +122,21 @@ def renew_grant(row: Token, by: Identity | None = None, key: Signer | None = Non
             "token_revoked",
             f"the token {row.pk} is revoked and cannot be renewed",
             status=409,
-            hint=f"grant a new one: {DMS} cap grant",
+            hint=f"grant a new one: {DMS} people cap grant",
         )
     if row.former_of_id is not None or RoleHolding.objects.filter(token=row).exists():
         raise Refusal(
             "not_renewable",
             f"the token {row.pk} belongs to a role, and is renewed together with it",
             status=409,
-            hint=f"to change the role: {DMS} user role NAME ROLE",
+            hint=f"to change the role: {DMS} people role NAME ROLE",
         )
     if row.action != "delegate":
         raise Refusal(
             "not_renewable",
             f"the token {row.pk} is not a grant: the site issued it for a single link or deployment",
             status=409,
-            hint=f"create another link, or grant the capabilities: {DMS} cap grant",
+            hint=f"create another link, or grant the capabilities: {DMS} people cap grant",
         )
     lifetime = row.expires_at - row.created_at
     signed = SignedToken.parse(row.document)
@@ -145,7 +145,7 @@ def renew_grant(row: Token, by: Identity | None = None, key: Signer | None = Non
     # Sign outside the transaction: a hardware wallet waits until somebody confirms.
     if row.context:
         renewed = reissue_token(
-            row, key or require_unattended_signer(row.context, f"{DMS} cap renew {row.pk}")
+            row, key or require_unattended_signer(row.context, f"{DMS} people cap renew {row.pk}")
         )
     with transaction.atomic():
         if row.context:

@@ -43,6 +43,6 @@ def waive_own_token(identity: Identity, number: int, key: str) -> tuple[tokens.T
     matches = [token for token in received if token.key == key and token.subject == node.did]
     if not matches:
         refusal = not_found("token", key or str(number))
-        refusal.hint = f"`{DMS} cap list` shows the tokens; only the holder can give one up"
+        refusal.hint = f"`{DMS} people cap list` shows the tokens; only the holder can give one up"
         raise refusal
     return waive_tokens(matches, load_identity_signer(node))

@@ -352,7 +352,9 @@ def require_orchestrator(deployment: Deployment, command: str) -> None:
 
 
 def _require_startable(deployment: Deployment) -> None:
-    require_not_array_task(deployment, f"{DMS} array retry runs its failed and cancelled tasks again")
+    require_not_array_task(
+        deployment, f"{DMS} deployments array retry runs its failed and cancelled tasks again"
+    )
     require_orchestrator(deployment, "start")
     if deployment.status not in states.TERMINAL or deployment.delete_wanted:
         raise Refusal(

@@ -117,7 +117,7 @@ class Drop(Retire):
 class Discard(InstanceAction):
     """Delete instances that only reserved capacity."""
 
-    verb = "give up the room of"
+    verb = "release the capacity of"
 
 
 class LiftLease(InstanceAction):

@@ -45,7 +45,8 @@ def get_array(identity: Identity, key: str, to: str = "") -> Array:
     if match is None:
         refusal = not_found("array", key)
         refusal.hint = (
-            f"give its name, OWNER/NAME, its id, or the id's first 8 characters; {DMS} array list lists them"
+            "give its name, OWNER/NAME, its id, or the id's first 8 characters; "
+            f"{DMS} deployments array list lists them"
         )
         raise refusal
     if to and (reason := describe_array_access_denial(identity, match, to)):

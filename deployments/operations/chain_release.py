@@ -73,7 +73,7 @@ def advance_waiting_work(key: str, has_pending_output: PendingOutputCheck, gathe
             _set_reason(waiter, describe_unmet_waits(waits))
     except Refusal as refusal:
         if refusal.code in TRANSIENT_CODES:
-            _set_reason(waiter, f"it waits for room: {refusal.detail}")
+            _set_reason(waiter, f"it waits for capacity: {refusal.detail}")
         elif refusal.code == UNAVAILABLE:
             _set_reason(waiter, f"it waits: {refusal.detail}")
         else:

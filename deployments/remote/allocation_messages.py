@@ -35,10 +35,10 @@ class OfAllocation(Message):
 
 
 class LogPartRequest(OfAllocation):
-    """The part of a log after `Cursor`; with `Follow`, the answer waits a moment for new lines."""
+    """The part of a log after `Cursor`; with `Follow`, the response waits a moment for new lines."""
 
     cursor: str = Field(
-        "", alias="Cursor", max_length=250, description="From the last answer; empty: the beginning."
+        "", alias="Cursor", max_length=250, description="From the last response; empty: the beginning."
     )
     stream: str = Field("both", alias="Stream", pattern=r"^(both|stdout|stderr)$")
     tail: int | None = Field(None, alias="Tail", ge=0, le=10**9)
@@ -52,7 +52,7 @@ class LogPartRequest(OfAllocation):
         NUMBERS.stream_part_text_bytes,
         alias="MaxBytes",
         ge=0,
-        description="Most bytes of text in the answer.",
+        description="Maximum number of bytes of text in the response.",
     )
 
     @field_validator("cursor")
@@ -114,7 +114,7 @@ class Done(Message):
 
 
 class Health(Message):
-    """Whether an allocation is healthy, in the original's members `OK` and `Error`, and further details."""
+    """Whether an allocation is healthy, in the original's fields `OK` and `Error`, and further details."""
 
     ok: bool = Field(True, alias="OK")
     error: str = Field("", alias="Error")

@@ -75,7 +75,7 @@ class Outdated(Message):
 
 
 class BidRequestMessage(Message):
-    """The original's EnsembleBidRequest, with the further members from `Price` on."""
+    """The original's EnsembleBidRequest, with the further fields from `Price` on."""
 
     id: str = Field(alias="ID", pattern=ID_PATTERN)
     nonce: int = Field(alias="Nonce", ge=0, lt=2**63)
@@ -105,7 +105,7 @@ class BidRequestMessage(Message):
     outdated: Outdated | None = Field(
         None,
         alias="Outdated",
-        description="Instances of this ensemble whose room and ports count as free for it.",
+        description="Instances of this ensemble whose capacity and ports count as free for it.",
     )
 
 
@@ -155,7 +155,7 @@ class PartHeader(OfEpoch):
 
 
 class WantedInstance(Message):
-    """An instance, which its name and its round identify, and the wish for it."""
+    """An instance, which its name and its round identify, and its desired state."""
 
     name: str = Field(alias="Name", max_length=255)
     round: int = Field(alias="Round", ge=0, lt=2**31, description="Nonce of the bid request that placed it.")

@@ -124,7 +124,7 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "it restarts when the node is back, or on another node (failure_recovery: redeploy)",
     ),
     Cause.REFUSED: ("a site that keeps its place free", "start it again later, or deploy it again"),
-    Cause.DEPENDENCY_FAILED: ("dependencies that get ready", "mend what it depends on, and start both again"),
+    Cause.DEPENDENCY_FAILED: ("dependencies that get ready", "fix what it depends on, and start both again"),
     Cause.NODE_LOST: (
         "a node that keeps reporting",
         "start it again when the node is back, or let it move by itself (failure_recovery: redeploy)",
@@ -134,7 +134,10 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "a site that hears from this one, and has guest hours",
         "start it again, or let it move by itself (failure_recovery: redeploy)",
     ),
-    Cause.EVICTED: ("a machine that takes guests", f"wait for the machine, or {DMS} move {{deployment}}"),
+    Cause.EVICTED: (
+        "a machine that takes guests",
+        f"wait for the machine, or {DMS} deployments move {{deployment}}",
+    ),
     Cause.SITE_OFFLINE: (
         "a site that is back within the provider's limit and the budget",
         "start it again; with `retry`, a task does that by itself",

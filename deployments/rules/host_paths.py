@@ -23,8 +23,8 @@ _SOCKETS: Final = (
 _SCHEME: Final = re.compile(r"^[a-z][a-z0-9+.-]*://", re.IGNORECASE)
 _DRIVE: Final = re.compile(r"^[a-z]:[\\/]", re.IGNORECASE)
 MOUNT_SHARE_ON_HOST = (
-    f"mount the share on the machine, allow its folder with `{DMS} allow host_paths /mnt/share`, and write "
-    "/mnt/share in place of the volume's name; or remove driver_opts for a local volume"
+    f"mount the share on the machine, allow its folder with `{DMS} machines allow host_paths /mnt/share`, "
+    "and write /mnt/share in place of the volume's name; or remove driver_opts for a local volume"
 )
 
 

@@ -88,10 +88,12 @@ def _list_colocation_reasons(
     for name in missing:
         if name in short and len(names := ensemble.nodes[name].allocations) > 1:
             message = (
-                f"{_format_names(names)} need one machine as one ensemble node, and none has room for all"
+                f"{_format_names(names)} need one machine as one ensemble node, and none has capacity for all"
             )
             wait = (
-                f", or wait for room with {DMS} deploy --queue" if can_waiting_help([name], reasons) else ""
+                f", or wait for capacity with {DMS} deploy --queue"
+                if can_waiting_help([name], reasons)
+                else ""
             )
             hint = (
                 f"ask for less, or add a larger machine{wait}; or give allocations nodes of their own, "

@@ -42,7 +42,7 @@ class HealthState(StrEnum):
 
 
 class Desired(StrEnum):
-    """The wish for an instance. That for a deployment is RUN or STOP."""
+    """The desired state of an instance. That of a deployment is RUN or STOP."""
 
     HOLD = "hold"  # it has room, until all sites of its round have committed
     STANDBY = "standby"  # it is prepared, until what it replaces has ended

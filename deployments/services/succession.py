@@ -129,7 +129,8 @@ def _describe_for_successor(old: Deployment, new: Deployment) -> str:
         if old.stopping and not old.paused:
             return f"it starts when {version} has ended"
         return (
-            f"{version} keeps running until this one is prepared; {DMS} cancel {new.pk[:8]} leaves it at that"
+            f"{version} keeps running until this one is prepared; "
+            f"{DMS} deployments cancel {new.pk[:8]} leaves it at that"
         )
     if new.status not in (states.FAILED, states.PROVISIONING):
         return ""

@@ -35,7 +35,7 @@ admin.site.unregister([EmailAddress, Authenticator, SocialAccount, SocialApp, So
 
 @admin.register(User)
 class AccountAdmin(ModelAdmin):
-    """People. `./dms user` and the page People create and disable accounts, and assign roles."""
+    """People. `./dms people` and the page People create and disable accounts, and assign roles."""
 
     fieldsets = (
         (None, {"fields": ("username", "is_active")}),
@@ -172,7 +172,7 @@ class ApiTokenAdmin(ReadOnlyAdmin):
 
 @admin.register(Role)
 class RoleAdmin(ReadOnlyAdmin):
-    """Roles. `./dms role` and the page People change them."""
+    """Roles. `./dms people roles` and the page People change them."""
 
     list_display = ["name", "description", "built_in", "created_at"]
     search_fields = ["name"]

@@ -99,7 +99,7 @@ class UserMachineRequest(Message):
 
 
 class UserRoleRequest(Message):
-    """The name of an account and its new role. Without a role, the answer says which one the account has."""
+    """The name of an account and its new role. Without a role, the response says which one the account has."""
 
     name: str = Field(alias="Name", max_length=150)
     role: str = Field("", alias="Role")

@@ -31,7 +31,7 @@ class User(AbstractUser):  # type: ignore[django-manager-missing]
 
 
 class LoginLink(models.Model):
-    """A link that logs in once, printed by `./dms user login-link`. The row stores only its SHA-256."""
+    """A link that logs in once, printed by `./dms people login-link`. The row stores only its SHA-256."""
 
     user = models.ForeignKey(User, on_delete=models.CASCADE, related_name="login_links")
     digest = models.CharField(max_length=64, unique=True)

@@ -114,7 +114,9 @@ def get_role(name: str) -> Role:
     if custom_role is None:
         refusal = not_found("role", name[:80])
         names = {*BUILT_IN_ROLES, *Role.objects.values_list("name", flat=True)}
-        refusal.hint = f"one of {', '.join(sorted(names))}; `{DMS} role add NAME PATH...` creates another"
+        refusal.hint = (
+            f"one of {', '.join(sorted(names))}; `{DMS} people roles add NAME PATH...` creates another"
+        )
         raise refusal
     return custom_role
 
@@ -179,7 +181,7 @@ def require_another_administrator(user: User) -> None:
             "last_administrator",
             f"{user} is the only administrator left",
             status=409,
-            hint=f"`{DMS} user add NAME --admin` creates another one",
+            hint=f"`{DMS} people add NAME --admin` creates another one",
         )
 
 
@@ -248,7 +250,7 @@ def remove_role(name: str, *, by: Identity | None = None) -> None:
                 "role_in_use",
                 f"the role {name} is held by {', '.join(holders[:5])}",
                 status=409,
-                hint=f"give them another one first: `{DMS} user role NAME ROLE`",
+                hint=f"give them another one first: `{DMS} people role NAME ROLE`",
             )
         role.delete()
 

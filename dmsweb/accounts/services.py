@@ -36,7 +36,7 @@ from dmsweb.accounts.roles import (
 from node.models import Invitation, Node
 from node.wake import enqueue_on_commit
 
-ANOTHER_NAME = f"choose another name, or print a link for an existing account: {DMS} user login-link NAME"
+ANOTHER_NAME = f"choose another name, or print a link for an existing account: {DMS} people login-link NAME"
 
 
 def create_user(
@@ -94,7 +94,7 @@ def get_user_by_name(name: str) -> User:
     user = User.objects.filter(username=name).first()
     if user is None:
         refusal = not_found("user", name)
-        refusal.hint = f"`{DMS} user list` shows the accounts; `{DMS} user add NAME` creates one"
+        refusal.hint = f"`{DMS} people list` shows the accounts; `{DMS} people add NAME` creates one"
         raise refusal
     return user
 
@@ -250,7 +250,7 @@ def redeem_login_link(secret: str) -> User:
         "login_link_spent",
         "this login link has been used or has expired",
         status=403,
-        hint=f"`{DMS} user login-link` prints a new one",
+        hint=f"`{DMS} people login-link` prints a new one",
     )
 
 

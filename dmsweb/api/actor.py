@@ -63,7 +63,7 @@ class Sent(TypedDict):
 
 
 class Expired(TypedDict):
-    """The answer to a message that has expired before its reply."""
+    """The response to a message that has expired before its reply."""
 
     error: str
 
@@ -91,7 +91,7 @@ class SendView(ActorView):
         operation_id="actor_send", request=ENVELOPE, responses={200: build_annotation_schema(Sent)}
     )
     def post(self, request: Request) -> HttpResponse:
-        """Deliver the envelope. The answer only confirms the delivery."""
+        """Deliver the envelope. The response only confirms the delivery."""
         return respond_to_envelope(request, "send")
 
 

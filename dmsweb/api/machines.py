@@ -54,7 +54,7 @@ class ListedMachineSerializer(serializers.Serializer[object]):
     site = serializers.CharField(source="site.did", help_text="DID of its site; empty for this one.")
     site_name = serializers.CharField(source="site.name")
     current = serializers.BooleanField(
-        source="site.current", help_text="False: its site's last answer is old."
+        source="site.current", help_text="False: its site's last response is old."
     )
     status = serializers.CharField(source="state", help_text="ready, full, declines, or the state of a node.")
     state = StateField()

@@ -68,7 +68,7 @@ class MeView(APIView):
 
 
 class ApiTokenSerializer(serializers.ModelSerializer[ApiToken]):
-    """An API token without its text, which only the answer to its creation shows."""
+    """An API token without its text, which only the response to its creation shows."""
 
     shapes: ClassVar = {"capabilities": list[str]}
 
@@ -79,7 +79,7 @@ class ApiTokenSerializer(serializers.ModelSerializer[ApiToken]):
 
 
 class TokenMadeSerializer(serializers.Serializer[None]):
-    """A new API token. Only this answer has its text."""
+    """A new API token. Only this response has its text."""
 
     token = serializers.CharField()
     token_key = serializers.CharField()
@@ -182,7 +182,7 @@ class AuditSerializer(serializers.ModelSerializer[AuditEntry]):
 
 
 class AuditFilter(FilterSet):  # type: ignore[misc]
-    """The filters of `./dms audit`; `actor` means the same as `who`."""
+    """The filters of `./dms activity`; `actor` means the same as `who`."""
 
     who = CharFilter("actor", help_text="DID of the invoker.")
     path = CharFilter(method="of_path", help_text="Path of a behavior; includes all paths below it.")

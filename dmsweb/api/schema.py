@@ -209,7 +209,7 @@ def _build_upload_operation() -> dict[str, object]:
     return {
         "operationId": "uploads_create",
         "summary": "Upload a folder as a tar archive",
-        "description": "The archive may be gzipped. The `id` of the answer is the `upload` of a compose file, or a "
+        "description": "The archive may be gzipped. The `id` of the response is the `upload` of a compose file, or a "
         f"`bundle` in an ensemble.\n\nNeeds the capabilities `{uploads.ADD}` and `{uploads.COMPLETE}`.",
         "tags": [get_api_topic("uploads").name],
         "requestBody": {"required": True, "content": {"application/octet-stream": archive}},

@@ -87,7 +87,7 @@ TOPICS = (
     ),
     Topic("Settings", "The name, address, mail server and login provider of this site.", "dms/site"),
     Topic("Storage", "The place of uploads, datasets, results, logs and templates.", "dms/storage"),
-    Topic("Backups", "The repository of this site, its backups and their proofs.", "dms/backup"),
+    Topic("Backups", "The repository of this site, its backups and their restore tests.", "dms/backup"),
     Topic(
         "Monitoring",
         "The status, metrics and logging of this site.",

@@ -144,7 +144,7 @@ def _read_manifest(tar: tarfile.TarFile, members: Iterator[tarfile.TarInfo]) -> 
         raise Refusal(
             "not_a_backup",
             f"the file is not a backup, because it does not begin with {MANIFEST}",
-            hint=f"give a file that {DMS} backup wrote",
+            hint=f"give a file that {DMS} site backup wrote",
         )
     return _parse_manifest(file.read())
 

@@ -91,7 +91,9 @@ RULES: Final = (
         ("secrets/hosts.json", "secrets/node-key.json", "secrets/worker.json"),
     ),
     DATABASES,
-    ExclusionRule("restic's cache, and the files that a backup or a proof is working on", ("work/backups",)),
+    ExclusionRule(
+        "restic's cache, and the files that a backup or a restore test is working on", ("work/backups",)
+    ),
     ExclusionRule("logs of the site's processes", ("log",)),
     ExclusionRule("the state of the running site, with the ports that it remembers", ("run",)),
     ExclusionRule(

@@ -90,7 +90,7 @@ def run_repository_backup(run: BackupRun, report: Callable[[str], None]) -> tupl
 
 
 def _save_site(restic: Restic) -> list[str]:
-    """Save the files of `dms backup FILE` and the uploads, each as it is, so that restic finds what it has."""
+    """Save the files of `dms site backup FILE` and the uploads, each as it is, so that restic finds what it has."""
     with use_scratch_folder("site") as folder:
         manifest, files = collect_backup_files(settings.DMS_HOME, folder, for_repository=True)
         top = folder / archive.TOP

@@ -44,7 +44,10 @@ def restore_site_backup(
     """
     if control.read_site_status(home)["running"]:
         raise Refusal(
-            "site_runs", f"the site in {home.root} is running", status=409, hint=f"stop it first: {DMS} down"
+            "site_runs",
+            f"the site in {home.root} is running",
+            status=409,
+            hint=f"stop it first: {DMS} site down",
         )
     used = _list_site_files(home)
     if used and not force:

@@ -34,8 +34,8 @@ from workers.streams.log.storage import RESULTS, get_attempt_folder
 
 NOT_HELD: Final = "not in the backup from which this site was restored"
 IN_STORAGE: Final = "the uploads, datasets, VM images, results, logs and templates in the storage"
-NO_DATASET: Final = f"its files were {NOT_HELD}: publish it again with {DMS} volume publish"
-NO_IMAGE: Final = f"its file was {NOT_HELD}: delete it, and add it again with {DMS} vm image add"
+NO_DATASET: Final = f"its files were {NOT_HELD}: publish it again with {DMS} volumes publish"
+NO_IMAGE: Final = f"its file was {NOT_HELD}: delete it, and add it again with {DMS} deployments vm image add"
 
 
 def collect_vm_image_files(home: Path) -> dict[str, Path]:

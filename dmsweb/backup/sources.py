@@ -30,7 +30,7 @@ class BackupSource(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class FileBackupSource:
-    """A file that `dms backup` wrote; None is the standard input."""
+    """A file that `dms site backup` wrote; None is the standard input."""
 
     path: Path | None
 
@@ -41,7 +41,7 @@ class FileBackupSource:
         try:
             file: IO[bytes] = self.path.open("rb")
         except OSError as error:
-            hint = f"give a file that {DMS} backup wrote, or the address of a repository"
+            hint = f"give a file that {DMS} site backup wrote, or the address of a repository"
             raise Refusal("not_found", f"{self.path}: {error.strerror}", status=404, hint=hint) from None
         with file:
             return archive.read_backup_archive(file, staged)

@@ -34,7 +34,7 @@ def verify_backups(report: Callable[[str], None]) -> tuple[str, list[str]]:
     site = Snapshot.objects.filter(name="").first()
     if site is None:
         raise Refusal(
-            "no_backup", "the repository has no backup of the site", hint=f"{DMS} backups now makes one"
+            "no_backup", "the repository has no backup of the site", hint=f"{DMS} site backups now makes one"
         )
     volumes = list(_list_newest_snapshots())
     is_small = sum(size for _, size in volumes) <= NUMBERS.backup_proof_bytes

@@ -117,7 +117,9 @@ def translate_http_error(error: exceptions.HTTPError, url: str) -> Refusal:
     if isinstance(cause, ssl.SSLCertVerificationError) and not isinstance(error, exceptions.ProxyError):
         return translate_certificate_error(cause, url)
     if isinstance(cause, TimeoutError):
-        return Refusal("timed_out", f"{url} did not answer in time", hint=f"{DMS} status shows its state")
+        return Refusal(
+            "timed_out", f"{url} did not answer in time", hint=f"{DMS} site status shows its state"
+        )
     if isinstance(cause, ConnectionRefusedError):
         return Refusal(
             "connection_refused",

@@ -45,7 +45,7 @@ from node.actors.rules.impact import ASK, CONFIRM_HEADER
 
 CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 60.0
-TOKEN_HINT = f"{DMS} user token NAME creates one; run it on that site's machine"
+TOKEN_HINT = f"{DMS} people token NAME creates one; run it on that site's machine"
 
 
 @dataclass(slots=True)

@@ -63,9 +63,8 @@ def require_known_migrations() -> None:
         f"the database was migrated by {other or 'a later release'}: "
         f"release {get_release_version()} does not know its migration {newer[0]}",
         status=503,
-        hint=f"start the site with {other or 'that release'} or a later one; "
-        f"to go back to release {get_release_version()}, "
-        f"restore a backup that this release made: {DMS} restore FILE --force",
+        hint=f"start the site with {other or 'that release'} or a later one; to go back to release "
+        f"{get_release_version()}, restore a backup that this release made: {DMS} site restore FILE --force",
     )
 
 
@@ -83,8 +82,8 @@ def build_other_release_refusal() -> Refusal:
         f"and this command of release {get_release_version()} "
         "would migrate its database; nothing was changed",
         status=409,
-        hint=f"upgrade the site first: {DMS} down, then {DMS} up --detach or {MANAGE} migrate "
-        f"(a service: sudo {DMS} upgrade); or use the command of the release that runs",
+        hint=f"upgrade the site first: {DMS} site down, then {DMS} up --detach or {MANAGE} migrate (a service: "
+        f"sudo {DMS} site upgrade); or use the command of the release that runs",
     )
 
 

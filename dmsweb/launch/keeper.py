@@ -59,7 +59,7 @@ def acquire_broker_lock(home: Home) -> IO[str]:
     names = ", ".join(f"{member.name} (pid {member.pid})" for member in running)
     raise StartupError(
         f"the site in {home.root} is already running, without a supervisor: {names}",
-        f"{DMS} down stops these processes",
+        f"{DMS} site down stops these processes",
     )
 
 

@@ -25,7 +25,9 @@ from dmsweb.launch.report import StartupError
 from node.hosts.rules.lease import TERM_VARIABLE
 from node.peers.rules import hosting
 
-OTHER_RELEASE_HINT = f"bring this checkout to the release of the site, then start it again: {DMS} worker"
+OTHER_RELEASE_HINT = (
+    f"bring this checkout to the release of the site, then start it again: {DMS} machines worker"
+)
 
 
 @dataclass

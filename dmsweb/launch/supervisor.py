@@ -124,7 +124,9 @@ class Supervisor:
             ) from None
         self._lock = table.take_lock(self.home)
         if self._lock is None:
-            raise StartupError(f"the site in {self.home.root} is already running", f"{DMS} down stops it")
+            raise StartupError(
+                f"the site in {self.home.root} is already running", f"{DMS} site down stops it"
+            )
         self._broker_lock = acquire_broker_lock(self.home)
         free = shutil.disk_usage(self.home.root).free
         if free < NUMBERS.home_min_free_bytes:

@@ -295,7 +295,7 @@ class ServiceRequest:
         if not person or header_values.get(b"sec-fetch-dest", b"document") != b"document":
             text = (
                 "You are not logged in, or your login has ended. Open this address in a browser. "
-                "A program needs a token, which `dms service-token new NAME` creates."
+                "A program needs a token, which `dms deployments service-token new NAME` creates."
             )
             if self.is_sibling_call:
                 text = (

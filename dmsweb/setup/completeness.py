@@ -22,8 +22,8 @@ SELECT application_name FROM pg_stat_activity
 WHERE datname = current_database() AND state_change > now() - interval '30 seconds'
 """
 ONE_HOME = (
-    "all web processes, workers and beat of a site share one home, which has its keys, logs and volumes: "
-    f"set DMS_HOME to that folder; a further machine joins with {DMS} worker"
+    "all web processes, workers and beat of a site share one home, which has its keys, "
+    f"logs and volumes: set DMS_HOME to that folder; a further machine joins with {DMS} machines worker"
 )
 NOT_MIGRATED = "not_migrated"
 
@@ -78,7 +78,7 @@ def require_matching_home() -> None:
     ownership = f"the database belongs to the node {name} on {hostname or 'another machine'}"
     if not path.exists():
         lost = "restore the key file and secrets/ from the backup, or start with an empty DMS_HOME"
-        hint = f"{ONE_HOME}. If the home is lost, restore a backup: {DMS} restore FILE --force"
+        hint = f"{ONE_HOME}. If the home is lost, restore a backup: {DMS} site restore FILE --force"
         raise Refusal(
             "key_not_found",
             f"{ownership}, but its key is not at {path}",
@@ -88,7 +88,7 @@ def require_matching_home() -> None:
     ours, home = custody.node_key().public.peer_id(), settings.DMS_HOME.root
     if ours != peer_id and (node := _find_node_name(ours)):
         detail = f"{home} is the home of the worker node {node}, which has not joined the site or has left it"
-        raise Refusal("not_joined", detail, status=503, hint=f"start it once with {DMS} worker")
+        raise Refusal("not_joined", detail, status=503, hint=f"start it once with {DMS} machines worker")
     if not shared:
         return
     if ours != peer_id:

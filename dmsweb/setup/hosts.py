@@ -55,7 +55,7 @@ def build_host_kit() -> HostKit:
     """Return what a new host gets."""
     own = membership.read(settings.DMS_HOME)
     if own is None:
-        hint = f"make a new one with {DMS} invite --host"
+        hint = f"make a new one with {DMS} machines invite --host"
         raise Refusal(
             "invitation_unknown", "the site was restored after this invitation", status=409, hint=hint
         )
@@ -83,7 +83,11 @@ def start_leading() -> Node:
         is_host = Host.objects.filter(node=node).exists()
         if is_host:  # the machine failed between the rows and the file, or its home is an older copy
             membership.write(settings.DMS_HOME, _build_first_membership(node))
-        hint = "start it again" if is_host else f"run {DMS} invite --host on a host, and its command here"
+        hint = (
+            "start it again"
+            if is_host
+            else f"run {DMS} machines invite --host on a host, and its command here"
+        )
         raise Refusal(
             "not_elected", "the site has several hosts, and this home has no part in that", hint=hint
         )

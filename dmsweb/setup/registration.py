@@ -35,7 +35,7 @@ def register_site_process(name: str) -> Path | None:
 
 
 def record_home_identity(node: Node) -> None:
-    """Tell `./dms status`, which opens no database, whose home this is. A restored home does not know it."""
+    """Tell `./dms site status`, which opens no database, whose home this is. A restored home does not know it."""
     path = settings.DMS_HOME.path("run", "last.json")
     last = table.read_json(path)
     if (updated := last | {"did": node.identity.did, "peer_id": node.peer_id}) != last:

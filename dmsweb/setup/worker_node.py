@@ -161,7 +161,7 @@ def _get_or_create_node(key: Any, name: str, did: str) -> Node:
             "other_node",
             f"this home belongs to the node {existing.name} of the site, not to {name}",
             status=409,
-            hint=f"{DMS} worker --node {existing.name}, or another DMS_HOME",
+            hint=f"{DMS} machines worker --node {existing.name}, or another DMS_HOME",
         )
     wanted = existing.name if existing else name or socket.gethostname()
     other = Node.known.filter(name=wanted).exclude(identity__did=did).first()

@@ -14,7 +14,7 @@ GET, SET = "/dms/site/settings/get", "/dms/site/settings/set"
 
 
 class SiteSettingsRequest(Message):
-    """The settings to change. A member that is left out keeps its value, and an empty text removes it."""
+    """The settings to change. A field that is left out keeps its value, and an empty text removes it."""
 
     name: str | None = Field(None, description="The name of the site, which is that of its first machine.")
     address: str | None = Field(None, description="Others reach the site there: https://dms.example.org.")
@@ -93,7 +93,7 @@ def site_settings_get(call: Call, request: Empty) -> SiteSettingsResponse:
     audit="change the settings of the site",
 )
 def site_settings_set(call: Call, request: SiteSettingsRequest) -> SiteSettingsResponse:
-    """Change settings of the site: all that the request names or, after a fault, none."""
+    """Change settings of the site: all that the request names or, after an error, none."""
     changes = request.model_dump(exclude_none=True, exclude={"name", "through"})
     change_site_settings(call, changes, name=request.name, through=request.through)
     return _build_settings_response()

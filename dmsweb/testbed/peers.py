@@ -89,7 +89,7 @@ def join_worker(host: MachineLayout, worker: MachineLayout, transport: Mapping[s
         worker.name,
         *command,
         environment={**machine.build_environment(worker), **transport},
-        display_name=f"{DMS} worker on {worker.name}",
+        display_name=f"{DMS} machines worker on {worker.name}",
     )
 
 

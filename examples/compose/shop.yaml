@@ -1,6 +1,6 @@
 # A shop: web server, database, cache and worker, with health checks, anchors and a profile.
 #
-#     ./dms translate examples/compose/shop.yaml -o shop.ensemble.yaml && ./dms deploy -f shop.ensemble.yaml --wait
+#     ./dms deployments translate examples/compose/shop.yaml -o out.yaml && ./dms deploy -f out.yaml --wait
 #
 # The image is built on the spot from what the machine has, so that it can be deployed without a registry: small
 # stand-ins listen where the real programs would.

@@ -114,7 +114,7 @@ def notify_failed_firewalls() -> None:
         Alarm(
             str(node.pk),
             f"The firewall of {node.name} is down",
-            f"Its proof has failed, so {status.effect}. {DMS} doctor on the node says why.",
+            f"Its test has failed, so {status.effect}. {DMS} doctor on the node says why.",
             f"/nodes/{node.pk}/",
         )
         for node, status in list_firewall_statuses()
@@ -131,7 +131,8 @@ def notify_if_disk_full(node: Node, usage: MachineUsage) -> None:
             Kind.DISK_FULL,
             key=str(node.pk),
             title=f"The disk of {node.name} is {percent} % full",
-            text=f"{format_byte_size(usage.disk_free_bytes)} are free. Volumes and images may be deleted to make room.",
+            text=f"{format_byte_size(usage.disk_free_bytes)} are free. "
+            "Volumes and images may be deleted to free space.",
             path=f"/nodes/{node.pk}/",
         )
     elif percent < rules.DISK_RESOLVED_PERCENT:
@@ -157,7 +158,7 @@ def notify_expiring_grants(now: datetime) -> None:
     """Tell of the grants that end soon: those that were issued here, and those that this site holds."""
     for row in list_expiring_grants(now):
         title = f"A grant to {row.owner} ends {_format_time(row.expires_at)}"
-        text = f"Renew it on the page, or with {DMS} cap renew {row.pk}."
+        text = f"Renew it on the page, or with {DMS} people cap renew {row.pk}."
         notify_operators(Kind.EXPIRING, key=f"grant:{row.pk}", title=title, text=text, path=GRANTS_PAGE)
     context = get_site_context()
     held = [

@@ -198,7 +198,7 @@ class AllowanceHint:
 
     def format_command(self, needed: Iterable[str]) -> str:
         """Return the command that gives the allowances."""
-        words = [DMS, "allow"]
+        words = [DMS, "machines", "allow"]
         paths: dict[str, list[str]] = {}
         for allowance in drop_redundant_allowances(needed):
             name, *path = allowance.split(" ", 1)

@@ -154,7 +154,7 @@ def _resolve_holder(requester: Identity, key: str) -> tuple[Identity | None, Tea
         return None, get_visible_team(requester, key)
     person = resolve_identity(
         key,
-        f"give the name of an account ({DMS} user list), ORGANISATION/TEAM ({DMS} team list), or everybody",
+        f"give the name of an account ({DMS} people list), ORGANISATION/TEAM ({DMS} people team list), or everybody",
     )
     if person.kind != Identity.Kind.USER:
         raise Refusal(

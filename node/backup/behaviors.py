@@ -75,7 +75,7 @@ def _build_status_response() -> BackupStatusResponse:
 
 @behavior(STATUS, request=Empty, response=BackupStatusResponse)
 def backup_status(call: Call, request: Empty) -> BackupStatusResponse:
-    """Return the place and the times of the site's backups, the last backup and the last proof."""
+    """Return the place and the times of the site's backups, the last backup and the last restore test."""
     return _build_status_response()
 
 
@@ -113,5 +113,5 @@ def backup_start(call: Call, request: Empty) -> BackupRunItem:
 
 @behavior(PROVE, request=Empty, response=BackupRunItem, changes=True, audit="prove the backups")
 def backup_prove(call: Call, request: Empty) -> BackupRunItem:
-    """Begin a proof, which restores backups into a scratch place and compares them."""
+    """Begin a restore test, which restores backups into a temporary folder and compares them."""
     return _build_run_item(request_backup_run(Kind.PROOF))

@@ -10,7 +10,7 @@ from node.actors.rules.message import Message
 
 
 class BackupSettingsRequest(Message):
-    """The settings to change. A member that is left out keeps its value."""
+    """The settings to change. A field that is left out keeps its value."""
 
     address: str | None = Field(
         None, alias="Address", description="/a/folder, s3:https://HOST/BUCKET or sftp://USER@HOST/FOLDER."
@@ -54,10 +54,10 @@ class BackupSettings(Message):
 
 
 class BackupRunItem(Message):
-    """A backup or a proof."""
+    """A backup or a restore test."""
 
     id: int = Field(alias="ID")
-    kind: str = Field(alias="Kind", description="backup or proof.")
+    kind: str = Field(alias="Kind", description="`backup`, or `proof` for a restore test.")
     state: str = Field(alias="State", description="wanted, running, done or failed.")
     summary: str = Field(alias="Summary", description="Its present step, or its result.")
     faults: list[str] = Field(alias="Faults")
@@ -81,7 +81,7 @@ class BackupStatusResponse(Message):
     last_proof: BackupRunItem | None = Field(
         None, alias="LastProof", description="The last one that has ended."
     )
-    runs: list[BackupRunItem] = Field(alias="Runs", description="The newest backups and proofs.")
+    runs: list[BackupRunItem] = Field(alias="Runs", description="The newest backups and restore tests.")
 
 
 class BackupSettingsResponse(BackupStatusResponse):

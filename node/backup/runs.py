@@ -35,7 +35,10 @@ OVERDUE: Final = "overdue"
 ERRORS_MAX: Final = 20
 VERIFICATION_RETRY_S: Final = 24 * 3_600.0
 Kind, State = BackupRun.Kind, BackupRun.State
-TITLES: Final = {Kind.BACKUP.value: "The backup failed", Kind.PROOF.value: "The proof of the backups failed"}
+TITLES: Final = {
+    Kind.BACKUP.value: "The backup failed",
+    Kind.PROOF.value: "The restore test of the backups failed",
+}
 
 
 @transaction.atomic
@@ -43,8 +46,8 @@ def request_backup_run(kind: str, *, scheduled: bool = False) -> BackupRun:
     """Ask for a backup or a proof. If one has not ended yet, return that one."""
     require_backup_repository()
     if kind == Kind.PROOF and not scheduled and not Snapshot.objects.filter(name="").exists():
-        hint = f"make one first: {DMS} backups now"
-        raise Refusal("no_backup", "there is no backup to prove", status=409, hint=hint)
+        hint = f"make one first: {DMS} site backups now"
+        raise Refusal("no_backup", "there is no backup to test", status=409, hint=hint)
     run, _ = BackupRun.objects.get_or_create(kind=kind, ended_at=None, defaults={"scheduled": scheduled})
     enqueue_on_commit(WORK, queue=QUEUE)
     _announce_change()

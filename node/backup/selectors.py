@@ -16,6 +16,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, can_see_all_deployments
 from node.backup.models import BackupRepository, BackupRun, Snapshot
 from node.backup.rules.location import RepositoryLocation
+from node.backup.rules.run_kinds import format_run_kind
 from node.models import Volume
 from node.pages.rules.formats import format_count
 from node.periodic.rules import Recurrence
@@ -43,7 +44,7 @@ def require_backup_repository() -> BackupRepository:
     """Return the site's repository. Raises Refusal if there is none."""
     if row := find_backup_repository():
         return row
-    hint = f"an administrator sets them up: {DMS} backups set ADDRESS"
+    hint = f"an administrator sets them up: {DMS} site backups set ADDRESS"
     raise Refusal("no_repository", "this site has no backups set up", status=409, hint=hint)
 
 
@@ -80,7 +81,7 @@ def describe_backup_problem(row: BackupRepository | None, now: datetime) -> str:
         return "backups are not set up"
     for kind in BackupRun.Kind.values:
         if (run := find_last_backup_run(kind)) and run.state == BackupRun.State.FAILED:
-            return f"the last {kind} failed"
+            return f"the last {format_run_kind(kind)} failed"
     if is_backup_overdue(row, now):
         return "the backup is overdue"
     return "" if Snapshot.objects.filter(name="").exists() else "there is no backup yet"

@@ -29,7 +29,7 @@ from node.selectors import host_node
 
 BUTTONS: Final = {
     "start": (START, "The backup begins."),
-    "prove": (PROVE, "The proof begins."),
+    "prove": (PROVE, "The restore test begins."),
     "remove": (REMOVE, "The site makes no more backups. The repository keeps its files."),
 }
 

@@ -38,12 +38,12 @@ def list_known_delegations(did: str) -> tuple[Token, ...]:
 def find_access_block(who: str) -> AccessCheckResult | None:
     """Return the answer for a DID that is refused whatever tokens it has: a blocked site or a disabled account."""
     if explanation := describe_block(who):
-        unblock = f"here: {DMS} peers unblock {who}"
+        unblock = f"here: {DMS} machines peers unblock {who}"
         return AccessCheckResult(
             False, explanation, missing="the removal of the block here", commands=(unblock,)
         )
     if name := find_disabled_username(who):
-        enable = f"here: {DMS} user enable {name}"
+        enable = f"here: {DMS} people enable {name}"
         return AccessCheckResult(
             False, f"the account {name} is disabled", missing="an enabled account", commands=(enable,)
         )

@@ -111,7 +111,7 @@ def _describe_access(context: CapabilityContext, who: str, name: str, opening: A
             WORK_CONTINUES,
         )
     elif number := _get_token_number(token):
-        through, command = f"{name} still holds token {number}.", f"{DMS} cap revoke {number}"
+        through, command = f"{name} still holds token {number}.", f"{DMS} people cap revoke {number}"
         effect = f"The tokens that rest on it end, too. {WORK_CONTINUES}"
     elif token in context.anchors.require:
         through, command, effect = (
@@ -129,7 +129,10 @@ def _describe_access(context: CapabilityContext, who: str, name: str, opening: A
 def _describe_peer_access(who: str, through: str, paths: Sequence[str]) -> Way:
     unique_paths = list(dict.fromkeys(paths))
     return Way(
-        through=through, capabilities=unique_paths, command=f"{DMS} peers end {who}", effect=AGREEMENT_ENDS
+        through=through,
+        capabilities=unique_paths,
+        command=f"{DMS} machines peers end {who}",
+        effect=AGREEMENT_ENDS,
     )
 
 
@@ -157,7 +160,7 @@ def _list_running_work_access(who: str, name: str) -> Iterator[Way]:
 def _format_distrust_command(context: CapabilityContext, token: Token) -> str:
     """Return the command after which this node does not accept a delegation that somebody else issued."""
     if number := next(filter(None, map(_get_token_number, token.iter_chain())), 0):
-        return f"{DMS} cap revoke {number}"
+        return f"{DMS} people cap revoke {number}"
     commands = [_format_unroot_command(did) for did in sorted(context.roots.intersection(token.issuers))]
     commands += [
         _format_unanchor_command(anchor)
@@ -170,13 +173,17 @@ def _format_distrust_command(context: CapabilityContext, token: Token) -> str:
 def _format_unroot_command(did: str) -> str:
     admins = Identity.objects.filter(did=did, user__is_superuser=True)
     account = admins.values_list("user__username", flat=True).first()
-    return f"{DMS} user role {shlex.quote(account)} viewer" if account else f"{DMS} cap remove --root {did}"
+    return (
+        f"{DMS} people role {shlex.quote(account)} viewer"
+        if account
+        else f"{DMS} people cap remove --root {did}"
+    )
 
 
 def _format_unanchor_command(anchor: Token) -> str:
     if number := _get_token_number(anchor):
-        return f"{DMS} cap revoke {number}"
-    return f"{DMS} cap remove --require {shlex.quote(anchor.key)}"
+        return f"{DMS} people cap revoke {number}"
+    return f"{DMS} people cap remove --require {shlex.quote(anchor.key)}"
 
 
 def _get_token_number(token: Token) -> int:

@@ -89,7 +89,7 @@ class CapabilityResponse(Message):
 
 
 class CapabilitySetRequest(OnNode):
-    """Price, location and name as the owner sets them. A member that is left out keeps its value; an empty price or
+    """Price, location and name as the owner sets them. A field that is left out keeps its value; an empty price or
     location is removed."""
 
     price: dict[str, str] | None = Field(
@@ -150,7 +150,7 @@ def _build_benchmark_response(row: BenchmarkRun | None, node: Node) -> Benchmark
     audit="measure [{Node:node}|the machine]",
 )
 def benchmark(call: Call, request: BenchmarkRequest) -> BenchmarkResponse:
-    """Start a benchmark of this machine. The answer comes at once; `/dms/node/benchmark/status` returns the
+    """Start a benchmark of this machine. The response comes at once; `/dms/node/benchmark/status` returns the
     figures."""
     return _build_benchmark_response(
         benchmarks.request_benchmark(call.node, by=call.invoker.did, force=request.force), call.node

@@ -50,7 +50,7 @@ def request_benchmark(node: Node, *, by: str = "", force: bool = False, reason: 
             "busy",
             f"{busy} allocations run or start here: a benchmark would disturb them, and they would distort its figures",
             status=409,
-            hint=f"wait until they have ended, or set Force ({DMS} benchmark --force)",
+            hint=f"wait until they have ended, or set Force ({DMS} machines benchmark --force)",
         )
     try:
         with transaction.atomic():

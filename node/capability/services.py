@@ -26,7 +26,8 @@ from node.machine.signals import capacity_freed
 from node.models import Node
 
 UNKNOWN_HINT = (
-    f"set it: {DMS} capability --location CONTINENT/COUNTRY/CITY; or name an MMDB file in DMS_GEOIP_MMDB"
+    f"set it: {DMS} machines capability --location CONTINENT/COUNTRY/CITY; "
+    "or name an MMDB file in DMS_GEOIP_MMDB"
 )
 
 
@@ -169,7 +170,7 @@ def _list_name_errors(name: str) -> list[Reason]:
 
 def _list_location_errors(submitted: Mapping[str, str], place: Mapping[str, str]) -> list[Reason]:
     reasons = [
-        Reason("location", f"unknown member {key[:40]!r}", "Location", hint=", ".join(PLACE))
+        Reason("location", f"unknown field {key[:40]!r}", "Location", hint=", ".join(PLACE))
         for key in submitted
         if key not in PLACE
     ]

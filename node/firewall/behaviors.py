@@ -84,7 +84,7 @@ class FirewallResponse(Message):
     state: State = Field(alias="State")
     said: str = Field(alias="Detail", description="The state in words, with the cause of a failure.")
     effect: str = Field(alias="Effect", description="The consequence, if the firewall fails or is off.")
-    hint: str = Field(alias="Hint", description="A way to mend a failure.")
+    hint: str = Field(alias="Hint", description="How to fix a failure.")
     accepted_by: str = Field(
         alias="AcceptedBy", description="This person lets work run in spite of a failure."
     )

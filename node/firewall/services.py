@@ -24,7 +24,7 @@ from node.wake import enqueue_on_commit, format_node_queue
 
 CHECK_TASK: Final = "workers.tasks.firewall.look"
 EVENT: Final = "firewall"
-SUBJECTS: Final = f"write {GUESTS}, {OWN}, or the name or DID of a site ({DMS} peers list)"
+SUBJECTS: Final = f"write {GUESTS}, {OWN}, or the name or DID of a site ({DMS} machines peers list)"
 NAMED_MAX: Final = 5
 
 
@@ -56,7 +56,7 @@ def record_firewall_verification(node: Node, verification: FirewallVerification)
             message = (
                 f"the firewall does not cover {', '.join(new[:NAMED_MAX])}{more}, which began without it"
             )
-            record_node_event(node, EVENT, f"{message}; {DMS} firewall status has the list")
+            record_node_event(node, EVENT, f"{message}; {DMS} machines firewall status has the list")
         if before.state is State.FAILS:
             capacity_freed.send(sender=None, node_id=node.pk)
 

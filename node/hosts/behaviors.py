@@ -34,7 +34,7 @@ class HostItem(Message):
     state: str = Field(alias="State")
     present: bool = Field(alias="Present", description="Its worker runs, so it can take over.")
     leads: bool = Field(alias="Leads")
-    risks: list[HostRisk] = Field(alias="Risks", description="Empty if the site would outlive its loss.")
+    risks: list[HostRisk] = Field(alias="Risks", description="Empty if the site would survive its loss.")
 
 
 class HostsResponse(Message):
@@ -59,7 +59,7 @@ class HandOverResponse(Message):
 
 @behavior("/dms/node/hosts/list", request=HostsRequest, response=HostsResponse)
 def hosts_list(call: Call, request: HostsRequest) -> HostsResponse:
-    """List the hosts: which one leads, and whether the site would outlive the loss of each."""
+    """List the hosts: which one leads, and whether the site would survive the loss of each."""
     leadership = Leadership.objects.first()
     if leadership is None:
         return HostsResponse(hosts=[])

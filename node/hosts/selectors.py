@@ -79,7 +79,7 @@ def _list_dependencies() -> Iterator[SiteDependency]:
             "Redis", "leave out REDIS_URL, and set DMS_BROKER_LISTEN", settings.REDIS_URL
         )
     for text in BackupRepository.objects.values_list("address", flat=True):
-        what, hint = "the repository of the backups", f"choose another machine with {DMS} backups set"
+        what, hint = "the repository of the backups", f"choose another machine with {DMS} site backups set"
         address = parse_repository_address(text)
         if address.kind is RepositoryKind.FOLDER:
             yield SiteDependency(what, hint, on_own_disk=not OUTSIDE.is_shared_folder(address.path))

@@ -79,7 +79,7 @@ def hand_over_leadership(call: Call, name: str) -> Node:
             "no_successor",
             f"{name} is not another host that runs" if name else "no other host runs",
             status=409,
-            hint=f"these can take over: {names}" if names else f"{DMS} invite --host adds one",
+            hint=f"these can take over: {names}" if names else f"{DMS} machines invite --host adds one",
         )
     with transaction.atomic():
         Leadership.objects.update(successor=chosen.peer_id)
@@ -92,7 +92,7 @@ def require_not_leader(node: Node) -> None:
     if not Leadership.objects.filter(holder=node.peer_id).exists():
         return
     if not Host.objects.exclude(node=node).exists():
-        hint = f"{DMS} down stops the site"
+        hint = f"{DMS} site down stops the site"
         raise Refusal("last_host", f"{node.name} is the only host of the site", status=409, hint=hint)
     raise Refusal(
         "own_site", f"{node.name} leads the site", status=409, hint=f"first run {DMS} machines hand-over"

@@ -12,7 +12,7 @@ from node.logger.rules.spans import TRACES
 
 
 class LoggerConfigRequest(Message):
-    """The logging settings to change. A member that is left out keeps its value."""
+    """The logging settings to change. A field that is left out keeps its value."""
 
     interval: int | None = Field(
         default=None, description="Seconds between two batches of log lines, 1 to 3600."
@@ -33,7 +33,7 @@ class LoggerConfigRequest(Message):
 
 
 class LoggerConfigResponse(Message):
-    """Whether the settings were changed. A refusal names every fault and changes nothing."""
+    """Whether the settings were changed. A refusal names every error and changes nothing."""
 
     ok: bool = Field(alias="OK")
     error: str = ""
@@ -70,7 +70,7 @@ class LoggerStatusResponse(Message):
     audit="change how the node logs",
 )
 def logger_config(call: Call, request: LoggerConfigRequest) -> LoggerConfigResponse:
-    """Change the node's log level and where log lines and traces go: all settings or, after a fault, none."""
+    """Change the node's log level and where log lines and traces go: all settings or, after an error, none."""
     changes = request.model_dump()
     changes["interval_s"] = changes.pop("interval")
     logger.update_logger_config(call.node, changes, actor=call.invoker.did)

@@ -23,7 +23,7 @@ Number = int | float | str
 
 
 class CpuOffer(Message):
-    """The cores to offer. Other members of the original's object describe the CPU; they are ignored, since the site
+    """The cores to offer. Other fields of the original's object describe the CPU; they are ignored, since the site
     reads the machine itself."""
 
     model_config = ConfigDict(extra="ignore")
@@ -53,7 +53,7 @@ class OnboardingConfig(Message):
 
 
 class OnboardRequest(OnNode):
-    """The resources to offer, in `Config` or in the members cpu, ram and disk, which take precedence.
+    """The resources to offer, in `Config` or in the fields cpu, ram and disk, which take precedence.
 
     Anything that is left out stays as it is. In a first offer, it has a default.
     """

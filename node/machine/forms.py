@@ -99,8 +99,8 @@ class OnboardForm(BehaviorForm):
         if self[INTERRUPTIBLE].value():
             tail += " --interruptible"
         return (
-            f"{DMS} onboard{self.option} --cpu {values['cpu']} --ram {values['ram']}GiB "
-            f"--disk {values['disk']}GiB {tail}"
+            f"{DMS} machines onboard{self.option} --cpu {values['cpu']} "
+            f"--ram {values['ram']}GiB --disk {values['disk']}GiB {tail}"
         )
 
     def _format_gpus(self, indexes: list[str]) -> str:

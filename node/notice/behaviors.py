@@ -70,7 +70,7 @@ class ChannelAddRequest(Message):
     name: str = Field(alias="Name", max_length=100)
     address: str = Field(
         alias="SecretURL",
-        description="https://.. for a webhook, or an address of Apprise. No answer repeats it.",
+        description="https://.. for a webhook, or an address of Apprise. No response repeats it.",
     )
     kinds: list[Kind] | None = Field(
         None, alias="Kinds", description="The kinds that it takes. Default: all."
@@ -78,7 +78,7 @@ class ChannelAddRequest(Message):
 
 
 class ChannelSetRequest(ChannelRequest):
-    """The changes of a channel. A member that is left out keeps its value."""
+    """The changes of a channel. A field that is left out keeps its value."""
 
     kinds: list[Kind] | None = Field(None, alias="Kinds", description="The kinds that it takes.")
     on: bool | None = Field(None, alias="On", description="A channel that is off sends nothing.")
@@ -96,7 +96,7 @@ class ChannelEntry(Message):
 
 
 class ChannelSecretResponse(ChannelEntry):
-    """A channel with its signing secret, which only this answer shows."""
+    """A channel with its signing secret, which only this response shows."""
 
     secret: str = Field(alias="Secret", description="Empty unless it is a webhook.")
 

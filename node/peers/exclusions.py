@@ -33,7 +33,7 @@ def refuse_blocked_sender(envelope: Envelope) -> None:
                 "peer_blocked",
                 detail,
                 status=403,
-                hint=f"an administrator of that site can unblock yours: {DMS} peers unblock DID there",
+                hint=f"an administrator of that site can unblock yours: {DMS} machines peers unblock DID there",
             )
 
 
@@ -52,7 +52,7 @@ def require_not_blocked(peer: Peer | None) -> None:
             "peer_blocked",
             f"{peer} has been blocked here since {peer.blocked_at:%Y-%m-%d %H:%M} UTC and gets no messages",
             status=409,
-            hint=f"{DMS} peers unblock {peer.did}",
+            hint=f"{DMS} machines peers unblock {peer.did}",
         )
 
 
@@ -98,14 +98,14 @@ def refuse_ended_sender(envelope: Envelope, ended: frozenset[str]) -> None:
     """Refuse a message from a site in `ended`, or in its name, whatever tokens it carries."""
     for did in (envelope.sender.did, envelope.sender.id_did):
         if did in ended:
-            hint = f"ask its people for a new invitation: {DMS} invite there"
+            hint = f"ask its people for a new invitation: {DMS} machines invite there"
             raise Refusal(PEER_ENDED_CODE, describe_agreement_end(did), status=403, hint=hint)
 
 
 def require_agreement_not_ended(did: str) -> None:
     """Refuse to send messages to a site with which this one has ended its agreement."""
     if did in get_site_context().ended:
-        hint = f"invite it again ({DMS} invite), or join it by a link of its own"
+        hint = f"invite it again ({DMS} machines invite), or join it by a link of its own"
         raise Refusal(
             PEER_ENDED_CODE, f"{describe_agreement_end(did)}: it gets no messages", status=409, hint=hint
         )

@@ -52,7 +52,7 @@ class HelloRequest(Message):
 
 
 class HelloResponse(Message):
-    """The DID of the answering node. The other members are for a site that has sent its clock."""
+    """The DID of the answering node. The other fields are for a site that has sent its clock."""
 
     did: DidDocument = Field(alias="DID")
     time: int | None = Field(None, alias="Time", description="Clock of the answering site, in ns since 1970.")
@@ -148,7 +148,7 @@ class NodeStatus(TypedDict):
 
 
 class NodeStatusResponse(Message):
-    """One member for each node, by peer id: hostname, did, network, onboarded, resources, config (no secrets),
+    """One field for each node, by peer id: hostname, did, network, onboarded, resources, config (no secrets),
     location, errors."""
 
     model_config = ConfigDict(extra="allow")

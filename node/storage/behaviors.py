@@ -17,7 +17,7 @@ from node.storage.services import configure_site_storage
 
 
 class StorageRequest(Message):
-    """The place for the site's files. The name of the secret member keeps it out of the audit log."""
+    """The place for the site's files. The name of the secret field keeps it out of the audit log."""
 
     address: str = Field(alias="Address", description="home, /a/folder or s3:https://HOST/BUCKET.")
     access_key: str = Field("", alias="AccessKey", max_length=500, description="For S3.")

@@ -53,14 +53,14 @@ class WorkerRedeemRequest(Message):
     """The redemption of an invitation, signed with the key in its link."""
 
     key: str = Field(
-        alias="Key", pattern="^[0-9a-f]{64}$", description="X25519 public key for this one answer, in hex."
+        alias="Key", pattern="^[0-9a-f]{64}$", description="X25519 public key for this one response, in hex."
     )
 
 
 class WorkerRedeemResponse(Message):
     """The addresses of the site's database and broker, encrypted for the key of the request."""
 
-    key: str = Field(alias="Key", description="The site's X25519 public key for this one answer, in hex.")
+    key: str = Field(alias="Key", description="The site's X25519 public key for this one response, in hex.")
     sealed: str = Field(
         alias="Sealed",
         description="Nonce (12 bytes) and AES-256-GCM ciphertext in hex; the key is HKDF-SHA256 of the X25519 secret.",
@@ -80,7 +80,7 @@ def workers_invite(call: Call, request: WorkerInviteRequest) -> WorkerInviteResp
     row, link, warnings = invite_worker_node(call, name=request.node, lifetime=lifetime, host=request.host)
     name = f" --node {request.node}" if request.node else ""
     # Where the site is a service, its further machines become services, too. They have only a checkout so far.
-    command = "sudo ./dms install" if settings.DMS_HOME.is_service_home else f"{DMS} worker"
+    command = "sudo ./dms site install" if settings.DMS_HOME.is_service_home else f"{DMS} machines worker"
     return WorkerInviteResponse(
         id=row.pk,
         command=f"{command}{name} --join '{link.text()}'",

@@ -93,6 +93,6 @@ def list_absence_reasons(node_id: UUID, now: datetime) -> tuple[Reason, ...]:
             f"the node is {word}: its worker was last seen at {since:%Y-%m-%d %H:%M:%S} UTC",
             needed="a node whose worker runs",
             available=f"{node.name} is {word}",
-            hint=f"start the worker there: {DMS} worker, on the host node {DMS} up",
+            hint=f"start the worker there: {DMS} machines worker, on the host node {DMS} up",
         ),
     )

@@ -66,7 +66,7 @@ def invite_worker_node(
             "not_authorized",
             "a worker node can do everything that the site can, so only an administrator may invite one",
             status=403,
-            hint=f"ask an administrator; another site joins with {DMS} invite, without --worker",
+            hint=f"ask an administrator; another site joins with {DMS} machines invite, without --worker",
             capability="/",
         )
     shared_services = require_shared_services()
@@ -134,7 +134,7 @@ def issue_worker_credentials(call: Call, key: str) -> dict[str, str]:
             "invitation_unknown",
             "this site has no such invitation for a worker node",
             status=404,
-            hint=f"{DMS} invite --worker here makes one",
+            hint=f"{DMS} machines invite --worker here makes one",
         )
     require_valid_invitation(row)
     now = timezone.now()

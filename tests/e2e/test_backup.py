@@ -339,7 +339,7 @@ def test_nothing_starts_on_a_volume_whose_files_the_backup_lacks(tmp_path: Path)
         site.up()
         wait_for(lambda: site.read("/volumes/")["items"][0]["missing_at"], what="the loss to be noticed")
         refused = site.cli(*run, "true", check=False)
-        assert refused.returncode and "volume delete rows" in refused.stderr
+        assert refused.returncode and "volumes delete rows" in refused.stderr
         (saved,) = site.home.with_name("lost").glob("work/volumes/*/rows")
         shutil.copytree(saved, site.home / "work" / "volumes" / saved.parent.name / "rows")
         wait_for(lambda: not site.read("/volumes/")["items"][0]["missing_at"], what="the files to be found")

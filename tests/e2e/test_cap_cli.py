@@ -73,8 +73,8 @@ def test_a_chain_over_three_contexts(site: Site, contexts: dict[str, str], tmp_p
 def test_here_yes_and_no_with_the_command_that_helps(site: Site, contexts: dict[str, str]) -> None:
     who = contexts["me"]
     no = cap(site, "check", "--who", who, "--can", ASKED, code=1)
-    assert no["Commands"] == [f"here: ./dms cap grant {who} {ASKED}"]
-    cap(site, *no["Commands"][0].removeprefix("here: ./dms cap ").split())
+    assert no["Commands"] == [f"here: ./dms people cap grant {who} {ASKED}"]
+    cap(site, *no["Commands"][0].removeprefix("here: ./dms people cap ").split())
     assert cap(site, "check", "--who", who, "--can", ASKED)["Allowed"]
     cap(site, "anchor", "--root", who)
     assert cap(site, "check", "--who", who, "--can", "/dms/cap/anchor")["Why"] == "a root of this node"

@@ -94,7 +94,7 @@ def test_a_change_pauses_after_its_canary_until_it_is_promoted(
     page.locator("#service-db").get_by_label("Memory").fill("48 MiB")
     page.get_by_role("button", name="Review").click()
     expect(page.locator("#fate-db")).to_contain_text("only one instance may write to its volume")
-    page.get_by_label("Pause after the first copy").check()
+    page.get_by_label("Pause after the first replica").check()
     look("review")
     page.get_by_role("button", name="Apply version 2").click()
     update = page.locator("#update")

@@ -79,7 +79,7 @@ def test_named_projects_have_their_own_volumes_unless_they_run_on_those_of_relea
     compose("-p", "prod", "up", "-d")
     assert rows("prod") == "row\n"
     compose("-p", "prod", "down")
-    assert "volume copy named_rows --as prod_rows" in compose("-p", "prod", "up", "-d").stderr
+    assert "volumes copy named_rows --as prod_rows" in compose("-p", "prod", "up", "-d").stderr
     assert rows("prod") == ""
 
 

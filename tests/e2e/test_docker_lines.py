@@ -54,11 +54,11 @@ volumes: {{data: }}
 ELSEWHERE = {
     "docker build -t getting-started .": "compose up -d",
     "docker build --platform linux/amd64 -t YOUR-USER-NAME/getting-started .": "compose up -d",
-    "docker tag getting-started YOUR-USER-NAME/getting-started": "registry login",
-    "docker push YOUR-USER-NAME/getting-started": "registry login",
-    "docker login -u YOUR-USER-NAME  # more": "registry login",
-    "docker search docker/welcome-to-docker": "images",
-    "docker image history docker/welcome-to-docker": "images",
+    "docker tag getting-started YOUR-USER-NAME/getting-started": "secrets registry login",
+    "docker push YOUR-USER-NAME/getting-started": "secrets registry login",
+    "docker login -u YOUR-USER-NAME  # more": "secrets registry login",
+    "docker search docker/welcome-to-docker": "machines image list",
+    "docker image history docker/welcome-to-docker": "machines image list",
     "docker run -dp 127.0.0.1:3000:3000 --mount type=volume,src=todo-db,target=/etc/todos getting-started": "run -v",
     'docker run -it --mount type=bind,src="$(pwd)",target=/src ubuntu bash': "run --upload DIR",
     "docker run -P nginx": "run -p 80",
@@ -154,7 +154,7 @@ def test_a_server_is_started_looked_at_and_removed(typed: Shell) -> None:
     with typed.in_terminal("docker exec -it welcome sh  # more") as shell:
         shell.type("exit 4\n")
         assert shell.ended() == 4
-    assert "./dms rm -f welcome" in typed("docker rm welcome", code=1)
+    assert "./dms delete --stop welcome" in typed("docker rm welcome", code=1)
     assert typed(f"docker stop {key[:12]}") == "welcome is stopping\n"
     assert typed("docker logs -f welcome") == "listening\n"
     assert typed("docker rm -f welcome").startswith(f"welcome ({key[:8]}) is deleted")

@@ -50,4 +50,4 @@ def test_the_socket_is_refused_allowed_and_withdrawn(tmp_path):
         site.cli("shutdown", key, "--wait")
         again = site.cli("start", key, "--wait", check=False)
         assert again.returncode == 1
-        assert "./dms allow docker_socket" in again.stderr
+        assert "./dms machines allow docker_socket" in again.stderr

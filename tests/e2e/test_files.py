@@ -65,7 +65,7 @@ def test_a_folder_goes_there_and_back_unchanged(site: Site, deployment: str, tmp
     with (tmp_path / "huge").open("wb") as file:
         file.truncate(100 << 20)
     refused = cp(site, str(tmp_path / "huge"), "files:/tmp")
-    assert b"huge does not fit: the disk limit of one leaves room for" in refused.stderr
+    assert b"huge does not fit: the disk limit of one leaves space for" in refused.stderr
     refused = cp(site, "a", "b")
     assert (refused.returncode, b"one side must be NAME:/path" in refused.stderr) == (1, True)
     told = site.read("/audit/", search="/dms/node/allocation/exec", limit=100)["items"]

@@ -83,7 +83,7 @@ def test_a_full_disk_is_said_and_survived(disk: Path) -> None:
         assert refused.returncode != 0
         words = f"the disk that holds {site.home} is full: "
         assert words in refused.stderr and f"{NEEDED_MIB} MiB are needed" in refused.stderr
-        assert "make 48 MiB of room there" in refused.stderr
+        assert "free 48 MiB there" in refused.stderr
         # Nothing is left at all.
         fill(disk, 0)
         made = site.cli("user", "add", "somebody", check=False)

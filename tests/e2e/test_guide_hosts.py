@@ -45,7 +45,7 @@ def typed(machine, lines):
 
 
 def join(machine, invitation):
-    typed(machine, re.search(r"\./dms install .*", invitation)[0])
+    typed(machine, re.search(r"\./dms site install .*", invitation)[0])
 
 
 def bucket_on(machine):

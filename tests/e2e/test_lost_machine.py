@@ -164,8 +164,8 @@ def test_a_damaged_repository_fails_the_proof_and_the_operator_is_told(tmp_path:
         failed = site.cli("backups", "prove", check=False)
         assert failed.returncode == 1 and "the repository is damaged" in failed.stdout
         told = column(site, "select title || ': ' || text from node_notice where kind like 'backup%'")
-        assert told == ["The proof of the backups failed: The repository is damaged."]
-        assert site.ask("/dms/backup/status")["Trouble"] == "the last proof failed"
+        assert told == ["The restore test of the backups failed: The repository is damaged."]
+        assert site.ask("/dms/backup/status")["Trouble"] == "the last restore test failed"
         assert key not in site.log("worker") + site.log("web")
 
 

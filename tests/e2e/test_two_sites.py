@@ -160,7 +160,7 @@ def test_whether_something_is_allowed_at_another_site(sites):
     assert check(a, HELLO, 0)["Chain"][0]["issuer"] == did(a)
     assert not check(c, HELLO, 4)["Known"]
     # What A keeps for B itself is known to A alone, and it is not B's to ask until A lets it.
-    asking = f"./dms cap grant {did(b)} /dms/cap/check"
+    asking = f"./dms people cap grant {did(b)} /dms/cap/check"
     assert asking in check(a, hardware, 4)["Commands"][-1]
     a.cli("cap", "grant", did(b), "/dms/cap/check")
     assert f"{did(a)} says: " in check(a, hardware, 1)["Why"]

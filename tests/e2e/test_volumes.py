@@ -38,7 +38,7 @@ def test_what_volumes_hold_is_offered_to_nobody_until_they_are_deleted(small: Si
     assert 500 * MIB <= disk(small, "volumes") < 501 * MIB
     refused = run(small, "other", "600MiB", "true")
     assert refused.returncode != 0
-    assert "volumes hold 500" in refused.stderr and "./dms volume list" in refused.stderr
+    assert "volumes hold 500" in refused.stderr and "./dms volumes list" in refused.stderr
     (kept,) = small.json("volume", "list")["Volumes"]
     assert (kept["Name"], kept["MountedBy"]) == ("kept", [])
     # Who reads what is there is not charged with it, for as long as it likes.

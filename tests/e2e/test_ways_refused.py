@@ -75,7 +75,7 @@ def named(problem: dict[str, Any], name: str, allowance: str) -> None:
     error = errors[f"confinement.{allowance}"]
     assert error["path"].startswith("allocations.evil.")
     assert name.removesuffix("s") in error["path"]
-    assert f"./dms allow {allowance} " in error["hint"]
+    assert f"./dms machines allow {allowance} " in error["hint"]
 
 
 @pytest.mark.parametrize(("name", "value", "allowance"), FORBIDDEN, ids=IDS)

@@ -121,7 +121,7 @@ def test_a_full_provider_takes_an_update_and_its_way_back_on_the_same_port(bed: 
     began, key = time.time(), deploy(one, file(1))["id"]
     [port] = [row["port"] for row in two.read("/ports/")["items"]]
     plan = applied(one, key, file(2), "--dry-run")
-    assert "no room for both" in plan["Difference"]["allocations"][0]["gap"]
+    assert "no capacity for both" in plan["Difference"]["allocations"][0]["gap"]
     applied(one, key, file(2), "--wait")
     applied(one, key, file(3, works=False), "--wait", code=1)
     settles(bed, key, a=two, b=two)

@@ -164,5 +164,5 @@ def test_a_command_does_not_migrate_under_a_running_site(tmp_path):
         command = [*VERBS, "user", "add", "zoe"]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 1
-    assert "would migrate its database" in done.stderr and "./dms down" in done.stderr
+    assert "would migrate its database" in done.stderr and "./dms site down" in done.stderr
     assert not (tmp_path / "key" / "dms.json").exists()

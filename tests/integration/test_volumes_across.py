@@ -45,7 +45,7 @@ def test_nothing_starts_on_a_volume_that_the_provider_has_lost(idle: Bed, tmp_pa
     shutil.rmtree(folder)
     wait_for(lambda: cleo.volumes()["diary"]["missing_at"], what="the loss to be known", timeout_s=120)
     refused = cleo.deploys("diary")
-    assert refused["status"] == "Failed" and "volume delete diary" in refused["reason"]
+    assert refused["status"] == "Failed" and "volumes delete diary" in refused["reason"]
     cleo.cli("volume", "delete", "diary")
     assert cleo.writes("diary", there) == (False, ["cleo"])
 

@@ -33,7 +33,7 @@ def test_volumes_outlive_the_upgrade_of_either_site(tmp_path: Path) -> None:
         assert ann.writes("own") == (True, ["ann"] * 2)
         assert ben.writes("own", new) == (False, ["ben"])
         refused = ben.deploys("both")
-        assert refused["status"] == "Failed" and "volume assign both" in refused["reason"]
+        assert refused["status"] == "Failed" and "volumes assign both" in refused["reason"]
         assert ben.get(f"/volumes/{ben.volumes()['both']['id']}/files/").status_code == 403
         assert ben.cli("volume", "assign", "both", "--to", "ben", check=False).returncode
         old.cli("volume", "assign", "both", "--to", "ann")

@@ -34,7 +34,7 @@ class Machines:
         worker = Site(self.folder / name, self.settings)
         self.workers[name] = worker
         words = shlex.split(command)
-        assert words[:2] == ["./dms", "worker"]
+        assert words[:3] == ["./dms", "machines", "worker"]
         worker.cli(*words[1:], "--detach")
         return worker
 

@@ -19,6 +19,7 @@ from dmsweb.cli.help.table import ALIASES
 from dmsweb.cli.main import cli
 from tests.support.guide import guide_pages, steps_of
 from tests.support.require import ROOT
+from tests.support.spelling import list_misspelled_commands
 
 ROOMS = ("workers", "deployments", "node", "capabilities", "dmsweb")
 PAGES = sorted([*ROOT.glob("*.md"), ROOT / "bench" / "README.md", *(ROOT / "docs").rglob("*.md")])
@@ -85,6 +86,11 @@ def test_commands_exist(page: Path) -> None:
             elif (option := OPTION.match(word)) and command.name not in {"test", "bench"}:
                 known = {name for one in command.params for name in (*one.opts, *one.secondary_opts)}
                 assert option[0] in known | {"--help"}, f"./dms{line}: {command.name} has no {option[0]}"
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_commands_are_spelled_as_the_help_teaches_them(page: Path) -> None:
+    assert list_misspelled_commands(page.read_text(encoding="utf-8")) == []
 
 
 def test_the_readme_has_at_most_fifteen_links() -> None:

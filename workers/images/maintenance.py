@@ -333,4 +333,6 @@ def describe_disk_usage(node: Node) -> str:
     summary = ", ".join(
         f"{name} hold {format_byte_size(part.disk_bytes)}" for name, part in parts if part.disk_bytes
     )
-    return f"{summary or 'other programs hold the disk'}: see {DMS} image list and {DMS} volume list"
+    return (
+        f"{summary or 'other programs hold the disk'}: see {DMS} machines image list and {DMS} volumes list"
+    )

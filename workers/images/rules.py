@@ -111,8 +111,8 @@ def build_pull_error(image: str, text: str, login_problem: str = "", status: int
         return ExecutorError(Cause.START_FAILED, detail)
     if status == 429 or any(map(_RATE_LIMITED.search, parts)):
         detail = (
-            f"the registry of {image} limits the rate of pulls: {text}; try later, or raise the limit with a login: "
-            f"{DMS} registry login HOST keeps one for your deployments"
+            f"the registry of {image} limits the rate of pulls: {text}; try later, "
+            f"or raise the limit with a login: {DMS} secrets registry login HOST keeps one for your deployments"
         )
         return ExecutorError(Cause.REGISTRY_UNREACHABLE, detail, transient=True)
     kind = _classify_error(parts) or _STATUS.get(status)
@@ -120,7 +120,7 @@ def build_pull_error(image: str, text: str, login_problem: str = "", status: int
         return ExecutorError(kind, f"image {image} does not exist: {text}")
     if kind is Cause.IMAGE_UNAUTHORIZED:
         hint = (
-            f"it does not exist or needs a login: {DMS} registry login HOST keeps one for your deployments; "
+            f"it does not exist or needs a login: {DMS} secrets registry login HOST keeps one for your deployments; "
             "otherwise set registry_login, or let this machine's operator use docker login"
         )
         if login_problem:

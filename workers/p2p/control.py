@@ -184,6 +184,6 @@ def build_no_host_error(reason: str) -> Unreachable:
     """Return the failure for a site whose libp2p host does not run."""
     return Unreachable(
         "connect",
-        f"the libp2p host of this site does not run ({reason}); {DMS} status and {DMS} doctor say more",
+        f"the libp2p host of this site does not run ({reason}); {DMS} site status and {DMS} doctor say more",
         again=True,
     )

@@ -34,7 +34,7 @@ class NodeAwayError(Refusal):
     """A node of the site does not answer."""
 
     def __init__(self, node: Node, reason: str) -> None:
-        hint = f"{DMS} machines shows its state; {DMS} worker on that machine starts it"
+        hint = f"{DMS} machines shows its state; {DMS} machines worker on that machine starts it"
         super().__init__("node_away", f"the node {node.name} {reason}", status=503, hint=hint)
 
 

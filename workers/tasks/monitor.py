@@ -85,7 +85,10 @@ def grants() -> None:
     """Announce on the node's timeline each grant that expires soon, once, and tell the operators."""
     node = local_node()
     for row in claim_expiry_warnings():
-        text = f"a grant to {row.owner} expires on {row.expires_at:%Y-%m-%d}; renew it with {DMS} cap renew {row.pk}"
+        text = (
+            f"a grant to {row.owner} expires on {row.expires_at:%Y-%m-%d}; "
+            f"renew it with {DMS} people cap renew {row.pk}"
+        )
         hardware.record_node_event(node, "grant", text, token=row.pk)
     alarms.notify_expiring_grants(timezone.now())
 

@@ -313,7 +313,7 @@ class Orchestrated(Deployment):
             ),
         )
         in_way = self.world.in_way(self, instance)
-        return replace(instance, in_way=in_way, gap="there is no room for both") if in_way else instance
+        return replace(instance, in_way=in_way, gap="there is no capacity for both") if in_way else instance
 
     def _open(self, name: str) -> int:
         """Ask a site to commit; return the generation of its part."""

@@ -153,7 +153,7 @@ def read_keystore(path: Path) -> dict[str, object]:
             data = file.read(_FILE_MAX + 1)
     except FileNotFoundError:
         raise KeystoreError(
-            "key_not_found", f"key not found: {path}", f"{DMS} key list shows the existing keys"
+            "key_not_found", f"key not found: {path}", f"{DMS} people key list shows the existing keys"
         ) from None
     if len(data) > _FILE_MAX:
         raise KeystoreError("keystore_size", f"{path} is larger than {_FILE_MAX} bytes")

@@ -65,7 +65,7 @@ def resolve_wallet_account(name: str, aliases: Aliases) -> int:
             "ledger_alias_not_found",
             f"ledger alias not found: {rest[:_ALIAS_MAX]!r}",
             status=404,
-            hint=f"`{DMS} key ledger-alias set ALIAS ACCOUNT` creates one; existing aliases: {alias_names}",
+            hint=f"`{DMS} people key ledger-alias set ALIAS ACCOUNT` creates one; existing aliases: {alias_names}",
         )
     return aliases[rest]
 

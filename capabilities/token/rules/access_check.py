@@ -57,7 +57,7 @@ def check_local_access(
         chain = tuple(decision.token.iter_chain()) if decision.token else ()
         return AccessCheckResult(True, decision.why, chain)
     if subject in context.ended:
-        commands = (f"here: {DMS} invite", f"at the site of {subject}: {DMS} join LINK")
+        commands = (f"here: {DMS} machines invite", f"at the site of {subject}: {DMS} machines join LINK")
         return AccessCheckResult(False, decision.why, missing="a new invitation", commands=commands)
     problems: list[str] = []
     if acceptance := next(_iter_accepting_tokens(context, subject, capability, sent, now_ns, problems), None):
@@ -66,7 +66,7 @@ def check_local_access(
     accepted = [
         token for token in context.anchors.require if _is_valid_anchor_for(context, token, capability, now_ns)
     ]
-    grant = f"here: {DMS} cap grant {option}{subject} {capability}"
+    grant = f"here: {DMS} people cap grant {option}{subject} {capability}"
     delegators = dict.fromkeys(anchor.subject for anchor in accepted)
     missing = f"a token for {capability} that names {subject}, from this node or one of its roots"
     if delegators:
@@ -77,7 +77,7 @@ def check_local_access(
         missing=missing,
         commands=(
             grant,
-            *(f"at the site of {did}: {DMS} cap grant {subject} {capability}" for did in delegators),
+            *(f"at the site of {did}: {DMS} people cap grant {subject} {capability}" for did in delegators),
         ),
     )
 
@@ -196,9 +196,10 @@ def check_remote_access(
         if problems:
             reason += ": " + "; ".join(dict.fromkeys(problems))
     grant = (
-        f"at {target}: {DMS} cap grant {subject} {capability}, and here: {DMS} cap anchor --provide TOKENS"
+        f"at {target}: {DMS} people cap grant {subject} {capability}, "
+        f"and here: {DMS} people cap anchor --provide TOKENS"
     )
-    invite = f"at {target}: {DMS} invite --can {capability}, and here: {DMS} join LINK"
+    invite = f"at {target}: {DMS} machines invite --can {capability}, and here: {DMS} machines join LINK"
     return AccessCheckResult(
         False,
         reason,

@@ -267,7 +267,7 @@ def _parse_token(document: Any, links_left: int) -> Token:
     formats = read_json_fields(document, _TOKEN_FORMATS, "token")
     if formats.get("dms") is None:
         raise build_bad_token_error(
-            "it has no member `dms`", "Standard UCANs are not supported." if formats else ""
+            "it has no field `dms`", "Standard UCANs are not supported." if formats else ""
         )
     get_claim = read_json_fields(formats["dms"], _CLAIM_FIELDS, "dms").get
     action = get_claim("act")

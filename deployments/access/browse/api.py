@@ -98,7 +98,7 @@ class FilesMixin:
     )
     @files.mapping.put
     def file_write(self, request: Request, pk: str = "") -> Response:
-        """Write a file of up to 1 MiB. `./dms cp` and the WebSocket of exec take files of any size."""
+        """Write a file of up to 1 MiB. `./dms deployments cp` and the WebSocket of exec take files of any size."""
         browser = self.get_file_browser(request, pk)
         folder, _, name = _read_path_param(request).rpartition("/")
         if not name:

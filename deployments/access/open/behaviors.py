@@ -80,7 +80,7 @@ def deployment_open(call: Call, request: OpenRequest) -> OpenResponse:
             "open_needs_login",
             "a connection needs a WebSocket of this site, which accepts only logins and API tokens of its accounts",
             status=409,
-            hint=f"{DMS} forward --url URL --token TOKEN",
+            hint=f"{DMS} deployments forward --url URL --token TOKEN",
         )
     response = issue_port_ticket(call, allocation, request.port, "/ws/port/", name)
     if request.web:
@@ -107,7 +107,7 @@ def issue_port_ticket(
 
 
 class PublishRequest(PortNamed):
-    """A port of an allocation, and who may open it in a browser. Members that are left out stay as they are."""
+    """A port of an allocation, and who may open it in a browser. Fields that are left out stay as they are."""
 
     access: Literal["login", "link", "everybody"] | None = Field(
         None,
@@ -153,7 +153,7 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
             "not_authorized",
             "only operators of this site give services a domain",
             status=403,
-            hint=f"ask an operator for: {DMS} publish {deployment.pk[:8]} {request.port} --domain NAME",
+            hint=f"ask an operator for: {DMS} deployments publish {deployment.pk[:8]} {request.port} --domain NAME",
         )
     address = ensure_web_address(allocation, request.port)
     path = "/"

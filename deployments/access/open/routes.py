@@ -123,7 +123,7 @@ def resolve_service_route(deployment_id: str, name: str) -> ServiceRoute:
     replicas = [replica for replica in ready if replica.name not in cordons] or ready or running
     first = next((row for row in rows if row.current), None)
     if first is None:
-        return ServiceRoute((), changing, f"{deployment.name} has no copy of {name}")
+        return ServiceRoute((), changing, f"{deployment.name} has no replica of {name}")
     doing = "stopping" if first.status == Allocation.Status.RUNNING else first.status
     reason = "" if replicas else f"allocation {first} is {doing}"
     spec = load_version_ensemble(first.version_id).allocations.get(first.name)

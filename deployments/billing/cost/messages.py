@@ -160,7 +160,7 @@ class CloseRequest(Message):
 
 
 class StatementInfo(Message):
-    """A statement. Only the answer about a single one has its document."""
+    """A statement. Only the response about a single one has its document."""
 
     id: str = Field(alias="ID")
     site: str = Field(alias="Site", description="The name of the other site.")

@@ -56,7 +56,7 @@ class UsageListResponse(Message):
     total: int = Field(alias="Total", description="Number of lines without the limit.")
     sum: UsageFigures = Field(alias="Sum")
     freed: UsageFigures = Field(
-        alias="Freed", description="The room that sleeping deployments would have held."
+        alias="Freed", description="The capacity that sleeping deployments would have held."
     )
 
 

@@ -83,7 +83,7 @@ def stop_blocking_predecessors(facts: DeploymentFacts, unplaced: RoundFailed) ->
         predecessor.whole and not predecessor.stopping for predecessor in facts.predecessors
     ):
         yield StopPredecessors(
-            "the replacement is stop-first: a site of an earlier release has room only afterwards"
+            "the replacement is stop-first: a site of an earlier release has capacity only afterwards"
         )
 
 

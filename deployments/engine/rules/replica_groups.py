@@ -42,7 +42,7 @@ def restart_or_stop_failed_groups(facts: DeploymentFacts, now: datetime) -> Iter
         elif running := tuple(
             instance for instance in replicas if instance.active and instance.key not in trial_keys
         ):
-            yield Stop(f"{first_failure}, a copy of its group, has failed", running)
+            yield Stop(f"{first_failure}, a replica of its group, has failed", running)
 
 
 def retire_incomplete_groups(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:

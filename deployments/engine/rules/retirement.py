@@ -167,7 +167,7 @@ def retire_crowded_out(facts: DeploymentFacts, now: datetime) -> Iterator[Action
     if leaving := tuple(
         instance for instance in facts.waking if instance.node in movable_nodes and instance.fenced
     ):
-        yield Retire("its machine has no room for it", leaving)
+        yield Retire("its machine has no capacity for it", leaving)
         yield Explain("asking other machines")
 
 

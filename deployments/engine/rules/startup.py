@@ -69,7 +69,7 @@ def promote_new_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Act
         if runs_beside:
             yield RunBeside("what they replace serves until they are up", instances)
         else:
-            yield SwitchOver("their room is committed, and nothing is in their way", instances)
+            yield SwitchOver("their capacity is committed, and nothing is in their way", instances)
     runnable_keys = {instance.key for instance in runnable}
     held = tuple(
         instance

@@ -182,7 +182,7 @@ def describe_eviction(facts: DeploymentFacts, action: Evict) -> str:
         return text
     return (
         f"{text}. It waits for its machine, which keeps the containers' files; "
-        f"{DMS} move {facts.id[:8]} starts it elsewhere without them"
+        f"{DMS} deployments move {facts.id[:8]} starts it elsewhere without them"
     )
 
 

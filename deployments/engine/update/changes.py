@@ -147,8 +147,8 @@ def require_volumes_follow(deployment: Deployment, ensemble: Ensemble) -> None:
                 f"{row.name} gets another ensemble node and another peer at once, so it would begin without "
                 f"{', '.join(sorted(left_behind))}",
                 status=409,
-                hint=f"first take the volumes there: {DMS} move {deployment.pk[:8]} --to {node.peer}; or first apply "
-                f"the node {node.name} without its peer",
+                hint=f"first take the volumes there: {DMS} deployments move {deployment.pk[:8]} --to {node.peer}; "
+                f"or first apply the node {node.name} without its peer",
             )
 
 
@@ -203,13 +203,13 @@ def require_movable(deployment: Deployment) -> None:
     require_changeable(deployment)
     short = deployment.pk[:8]
     if deployment.update_id is not None:
-        hint = f"wait for its end, or go back: {DMS} cancel {short}"
+        hint = f"wait for its end, or go back: {DMS} deployments cancel {short}"
         raise Refusal(
             "update_under_way", f"an update of {deployment.name} is under way", status=409, hint=hint
         )
     if not deployment.launched:
         text = f"{deployment.name} is {deployment.status}: only what runs can move"
-        hint = f"{DMS} start {short} starts it; {DMS} volume copy copies a volume alone"
+        hint = f"{DMS} start {short} starts it; {DMS} volumes copy copies a volume alone"
         raise Refusal("deployment_not_running", text, status=409, hint=hint)
 
 
@@ -227,7 +227,7 @@ def require_changeable(deployment: Deployment) -> None:
             hint="wait until it has ended",
         )
     if deployment.update_id is not None and _get_active_update(deployment).origins:
-        hint = f"wait for its end, or go back: {DMS} cancel {deployment.pk[:8]}"
+        hint = f"wait for its end, or go back: {DMS} deployments cancel {deployment.pk[:8]}"
         raise Refusal("moving", f"{deployment.name} is being moved", status=409, hint=hint)
 
 
@@ -239,7 +239,7 @@ def promote_update(deployment: Deployment, *, actor: str, name: str, now: dateti
             "no_canary",
             f"the update of {deployment.name} is {update.state}, and has no canaries that wait",
             status=409,
-            hint=f"apply another version, or go back: {DMS} cancel {deployment.pk[:8]}",
+            hint=f"apply another version, or go back: {DMS} deployments cancel {deployment.pk[:8]}",
         )
     deployment.updates.filter(pk=update.pk).update(canary=0)
     active_update.set_update_state(
@@ -263,7 +263,7 @@ def _get_active_update(deployment: Deployment) -> Update:
             "no_update",
             f"no update of {deployment.name} is under way",
             status=409,
-            hint=f"{DMS} history {deployment.pk[:8]} shows its versions",
+            hint=f"{DMS} deployments history {deployment.pk[:8]} shows its versions",
         )
     return deployment.updates.get(pk=deployment.update_id)
 

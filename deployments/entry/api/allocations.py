@@ -73,7 +73,7 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
         source="version.number", read_only=True, help_text="The version of its deployment that it runs."
     )
     copy_of = serializers.CharField(
-        read_only=True, allow_null=True, default=None, help_text="The service as whose copy it was placed."
+        read_only=True, allow_null=True, default=None, help_text="The service of which it is a replica."
     )
     owner = serializers.CharField(source="owner.did", read_only=True)
     owner_name = serializers.CharField(source="owner.name", read_only=True)
@@ -94,7 +94,7 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
         help_text="The status; `node lost` while its node is lost, `standby` while it waits to take over.",
     )
     awaits = serializers.CharField(
-        read_only=True, help_text="The step that its wish still waits for, in words."
+        read_only=True, help_text="The step that is still missing for its desired state, in words."
     )
     restart_why = serializers.CharField(
         read_only=True, help_text="Why it is being restarted; empty if it is not."

@@ -49,7 +49,7 @@ class PlanResponse(Message):
     )
     warnings: list[Shaped[Doubt]] = Field(
         default_factory=list,
-        description="Members without effect and other doubtful parts: path, line, column, message, hint.",
+        description="Validation warnings, such as fields without effect: path, line, column, message, hint.",
     )
     volumes: list[Shaped[NamedVolume]] = Field(
         default_factory=list,

@@ -29,7 +29,7 @@ SHOWN = 1_000
 
 
 class DeleteRequest(Message):
-    """A deployment, by id or name. The original calls the member `orchestrator_id`."""
+    """A deployment, by id or name. The original calls the field `orchestrator_id`."""
 
     id: str = Field(alias="ID", validation_alias=AliasChoices("ID", "orchestrator_id"))
     with_volumes: bool = Field(
@@ -110,7 +110,7 @@ class PruneResponse(Message):
 def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     """Delete an ended deployment with its logs and timeline; a tombstone of each allocation stays."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    require_not_array_task(deployment, f"{DMS} array delete deletes it with its array")
+    require_not_array_task(deployment, f"{DMS} deployments array delete deletes it with its array")
     one_offs, leftovers = [], []
     if request.with_volumes:
         _require_volume_permission(call)

@@ -170,8 +170,8 @@ def secret_delete(call: Call, request: SecretDeleteRequest) -> SecretDeleteRespo
             "secret_in_use",
             f"{row.full_name} is used by {' and '.join(filter(None, (names, others)))}",
             status=409,
-            hint=f"{first} first, or delete it with --force: their next start then fails ({DMS} secret delete "
-            f"{row.name} --force)",
+            hint=f"{first} first, or delete it with --force: "
+            f"their next start then fails ({DMS} secrets delete {row.name} --force)",
             reasons=tuple(
                 Reason("used", f"{consumer.display_name} uses it", consumer.id) for consumer in seen[:SHOWN]
             ),
@@ -185,7 +185,7 @@ def _require_secret(rows: QuerySet[Secret], name: str) -> Secret:
     row = rows.defer("sealed").filter(name=name).first()
     if row is None:
         refusal = not_found("secret", name)
-        refusal.hint = f"{DMS} secret list shows the secrets that you may see"
+        refusal.hint = f"{DMS} secrets list shows the secrets that you may see"
         raise refusal
     return row
 

@@ -111,7 +111,7 @@ def allocation_shut_down(call: Call, request: messages.OfAllocation) -> messages
 def allocation_command(call: Call, request: messages.RemoteExecRequest) -> ExecResponse:
     """Run a command inside an allocation for its orchestrator.
 
-    The answer is a ticket for a WebSocket of this site, which carries the input and output.
+    The response is a ticket for a WebSocket of this site, which carries the input and output.
     """
     return issue_exec_ticket(call, _require_instance(call, request), request.run(), "/ws/site/exec/")
 
@@ -126,7 +126,7 @@ def allocation_command(call: Call, request: messages.RemoteExecRequest) -> ExecR
 def allocation_open(call: Call, request: messages.RemoteOpenRequest) -> OpenResponse:
     """Connect to a TCP port of an allocation for its orchestrator.
 
-    The answer is a ticket for WebSockets of this site, which carry the bytes.
+    The response is a ticket for WebSockets of this site, which carry the bytes.
     """
     return issue_port_ticket(
         call, _require_instance(call, request), request.port, "/ws/site/port/", host=request.host

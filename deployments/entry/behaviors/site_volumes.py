@@ -60,7 +60,7 @@ def stored_delete(call: Call, request: messages.StoredName) -> Done:
     audit="work on the files of its volume {Name}",
 )
 def stored_files(call: Call, request: messages.StoredFilesRequest) -> VolumeFilesResponse:
-    """Work on the files of a volume of the calling site. The answer is a ticket for a WebSocket of this site."""
+    """Work on the files of a volume of the calling site. The response is a ticket for a WebSocket of this site."""
     path, *numbers = request.command
     command = ExecCommand(files=request.files, argv=(validate_file_path(path), *numbers))
     return issue_volume_files_ticket(call, _require_volume(call, request), command, "/ws/site/exec/")

@@ -97,7 +97,7 @@ def deployment_edge(call: Call, request: messages.EdgeRequest) -> messages.EdgeR
     audit="change its work for {EnsembleID:deployment}",
 )
 def deployment_part(call: Call, request: messages.PartRequest) -> messages.JobState:
-    """Make this site's job of a deployment what its orchestrator wants; the answer has its state, and reports follow.
+    """Make this site's job of a deployment what its orchestrator wants; the response has its state, and reports follow.
 
     New instances are committed, all or none. A message with a generation that the job has reached changes nothing.
     """
@@ -128,7 +128,7 @@ def deployment_commit(call: Call, request: messages.CommitRequest) -> messages.C
     audit="start work for {EnsembleID:deployment}",
 )
 def deployment_allocate(call: Call, request: messages.AllocateRequest) -> messages.JobState:
-    """Start a job that was committed whole; the answer has its state, and reports follow."""
+    """Start a job that was committed whole; the response has its state, and reports follow."""
     return _build_job_state(provider.start_legacy_job(call.invoker, request, call.now))
 
 
@@ -158,7 +158,7 @@ def ensemble_state(call: Call, request: messages.StateRequest) -> messages.JobSt
 
 @behavior(REPORT, request=messages.JobState, response=messages.Wanted)
 def ensemble_report(call: Call, request: messages.JobState) -> messages.Wanted:
-    """Report the state of a job to its orchestrator; the answer says whether the job is still wanted."""
+    """Report the state of a job to its orchestrator; the response says whether the job is still wanted."""
     if request.ensemble_id != call.ensemble_id:
         raise Refusal("invalid_request", "EnsembleID is not the ensemble of the path", status=400)
     reason = receive_job_report(call.invoker.did, request, call.now)

@@ -209,7 +209,7 @@ def _build_move_notice(event: DeploymentEvent) -> DeploymentNotice | None:
             text += f" Save what is in its memory until {datetime.fromisoformat(until):%Y-%m-%d %H:%M %Z}."
         return DeploymentNotice(Kind.MUST_MOVE, deployment.pk, "has to pause", text)
     if event.news == News.DISPLACED:
-        text = "Its machine is lost, or no longer runs it. It starts again where there is room."
+        text = "Its machine is lost, or no longer runs it. It starts again where there is capacity."
     elif until := event.data.get("until"):
         ends = f"{datetime.fromisoformat(until):%Y-%m-%d %H:%M %Z}"
         text = f"The owners of {event.data['node']} take it back at {ends}. Save your work until then."

@@ -42,7 +42,7 @@ MAY_BE_TIGHT: Final = Problem(
     0,
     f"if another site runs them, containers get tight rights: they run {RESTRICTIONS_TEXT}",
     f"its administrator lifts that with {AllowanceHint(EVERYBODY).format_command([DEFAULT_RIGHTS])}; "
-    f"{DMS} plan shows where they would run",
+    f"{DMS} deployments plan shows where they would run",
 )
 
 

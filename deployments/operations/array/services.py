@@ -199,7 +199,9 @@ def retry_array(array: Array, *, agreed: bool, resized: Ensemble | None = None) 
         return array, 0
     if not retried and not array.waiting:
         detail = f"no task of {array.name} has failed or waits, so none would get the new size or time"
-        hint = f"submit a new array, or stop unfinished tasks first: {DMS} array cancel {array.name}"
+        hint = (
+            f"submit a new array, or stop unfinished tasks first: {DMS} deployments array cancel {array.name}"
+        )
         raise Refusal("nothing_to_retry", detail, status=409, hint=hint)
     if array.ended:
         _require_array_quota(array.owner, 0)

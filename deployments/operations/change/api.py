@@ -31,7 +31,9 @@ class UpdateSerializer(serializers.Serializer[Any]):
     moves = serializers.ListField(
         child=serializers.CharField(), help_text="The ensemble nodes that go to another machine."
     )
-    canary = serializers.IntegerField(help_text="It pauses after so many copies; 0: never.")
+    canary = serializers.IntegerField(
+        help_text="The rolling update pauses after this many replicas; 0: never."
+    )
     reason = serializers.CharField(help_text="Why it waits, or goes back.")
     reasons = serializers.JSONField(help_text="Each failed check with its numbers.")
     failed = serializers.CharField(help_text="The instance that did not get ready, whose log may tell why.")

@@ -59,7 +59,7 @@ from node.actors.registry import Call, behavior
 def deployment_update(call: Call, request: messages.UpdateRequest) -> messages.UpdateResponse:
     """Change a deployment to its next version. Only what differs is replaced.
 
-    The answer comes when the version has been checked. If it does not get ready, the deployment goes back by itself.
+    The response comes when the version has been checked. If it does not get ready, the deployment goes back by itself.
     """
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     change = _build_forward_change(
@@ -99,7 +99,7 @@ def deployment_rollback(call: Call, request: messages.RollbackRequest) -> messag
     share=Level.MANAGE,
 )
 def deployment_scale(call: Call, request: messages.ScaleRequest) -> messages.UpdateResponse:
-    """Give services other numbers of copies, as the next version. The copies that stay keep running."""
+    """Change the number of replicas of services, as the next version. The replicas that stay keep running."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     change = build_scale_change(deployment, call.invoker, request.replicas, spread=request.spread)
     note = " ".join(f"{name}={count}" for name, count in request.replicas.items())
@@ -168,7 +168,7 @@ def _apply_and_respond(
 def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> messages.ChangePlanResponse:
     """Say what a version would change, where there would be a gap, whether it fits, and what it would cost."""
     if sum(option is not None for option in (request.ensemble, request.to, request.replicas)) > 1:
-        text = "Ensemble, To, Replicas: a version is an ensemble, an earlier one, or has other copies"
+        text = "Ensemble, To, Replicas: a version is an ensemble, an earlier one, or has other replicas"
         raise Refusal("invalid_request", text, hint="give only one of them")
     if request.ensemble is None:
         if request.on:
@@ -261,7 +261,7 @@ def _serialize_outlook(name: str, outlook: ChangePreview) -> messages.ChangePlan
     share=Level.MANAGE,
 )
 def deployment_promote(call: Call, request: DeploymentRequest) -> messages.UpdateResponse:
-    """Let an update go on beyond its canaries."""
+    """Continue a rolling update that has paused after its canaries."""
     with transaction.atomic():
         deployment = lock_existing_deployment(deployment_get(call.invoker, request.id, to=call.path))
         promote_update(deployment, actor=call.invoker.did, name=call.invoker.name, now=call.now)

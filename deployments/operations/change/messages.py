@@ -30,10 +30,10 @@ NUMBER_MAX = 2**31 - 1
 ENSEMBLE_HELP = "The whole ensemble or compose file: YAML or JSON text, or an object."
 STRICT_HELP = "Refuse an ensemble that causes warnings."
 PRICE_HELP = "The sum for an hour: amounts by currency, unpriced (how many parts have no price), words."
-REPLICAS_HELP = "The number of copies, by the name of a service."
-SPREAD_HELP = "Whether the copies of these services go to different machines. Default: as it is."
+REPLICAS_HELP = "The number of replicas, by the name of a service."
+SPREAD_HELP = "Whether the replicas of these services go to different machines. Default: as it is."
 KEEP_HELP = (
-    "A rollback keeps the numbers of copies, and by default passes over versions that only changed those."
+    "A rollback keeps the numbers of replicas, and by default passes over versions that only changed those."
 )
 RECREATE_HELP = "The services that get new containers, although nothing of them differs."
 SKIP_HELP = "A rollback runs no completed task again."
@@ -49,16 +49,20 @@ class ChangeOptions(Message):
         alias="BaseVersion",
         ge=1,
         le=NUMBER_MAX,
-        description="The version on which the change is based. If another is wanted by now, the answer is 409.",
+        description="The version on which the change is based. If another is wanted by now, the response is 409.",
     )
     canary: int = Field(
-        0, alias="Canary", ge=0, le=1000, description="Pause after so many copies, until promote; 0: never."
+        0,
+        alias="Canary",
+        ge=0,
+        le=1000,
+        description="Pause the rolling update after this many replicas, until promote; 0: never.",
     )
     deadline_s: float | None = Field(
         None,
         alias="DeadlineSeconds",
         gt=0,
-        description="It goes back after so many seconds without progress; default: 600.",
+        description="Roll back after this many seconds without progress; default: 600.",
     )
     machines: Machines | None = Field(
         None, alias="Machines", description=f"{MACHINES_HELP} Default: as it is."
@@ -90,7 +94,7 @@ class RollbackRequest(ChangeOptions):
 
 
 class ScaleRequest(ChangeOptions):
-    """A deployment, by id or name, and the numbers of copies that some of its services get."""
+    """A deployment, by id or name, and the numbers of replicas that some of its services get."""
 
     id: str = Field(alias="ID")
     replicas: Replicas = Field(alias="Replicas", min_length=1, description=REPLICAS_HELP)
@@ -108,7 +112,7 @@ class UpdateResponse(Message):
 
 
 class ChangePlanRequest(Message):
-    """An ensemble, the number of an earlier version, or numbers of copies, as the next version of a deployment.
+    """An ensemble, the number of an earlier version, or numbers of replicas, as the next version of a deployment.
 
     With none of them, it is the last version that was up before.
     """
@@ -161,7 +165,7 @@ class ChangePlanResponse(Message):
     second_writer: bool = Field(
         False,
         alias="SecondWriter",
-        description="Copies would begin to write to one volume; a note says which.",
+        description="Replicas would begin to write to one volume; a note says which.",
     )
     consent: list[Shaped[Stranger]] | None = Field(None, alias="Consent", description=CONSENT_HELP)
 

@@ -56,15 +56,15 @@ def list_rollback_notes(change: VersionChange) -> list[str]:
         get_version(deployment, change.restores), deployment.version
     ):
         notes.append(
-            "this undoes only a change of the copies; "
-            f"to go back to the release before and keep them: {DMS} rollback --keep-copies"
+            "this undoes only a change of the replicas; "
+            f"to go back to the release before and keep them: {DMS} deployments rollback --keep-copies"
         )
     if again := sorted(
         _list_completed_tasks(deployment, change.ensemble).intersection(change.difference.starting)
     ):
         notes.append(
             f"{', '.join(again)} has completed, and runs again as version {change.restores} had it; "
-            f"to leave it alone: {DMS} rollback --skip-tasks"
+            f"to leave it alone: {DMS} deployments rollback --skip-tasks"
         )
     return [*notes, "going back does not undo what was written to volumes"]
 

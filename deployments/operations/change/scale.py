@@ -56,7 +56,7 @@ def scale_version(
         spec = _get_service(deployment, written, name)
         if spec.autoscale:
             hint = f"change `min` and `max` of its `autoscale`, and use {DMS} apply"
-            raise Refusal("not_scalable", f"the copies of {name} follow its load", status=409, hint=hint)
+            raise Refusal("not_scalable", f"the replicas of {name} follow its load", status=409, hint=hint)
         for field, value in (("replicas", count), ("spread", spread)):
             if value not in (None, getattr(spec, field)):
                 values[(*root, "allocations", spec.name, field)] = value
@@ -71,9 +71,9 @@ def _require_no_paused_update(deployment: Deployment) -> None:
     if update is not None and (update.state == UpdateState.HALTED or update.canary):
         raise Refusal(
             "update_undecided",
-            f"the update of {deployment.name} has not reached all copies, and scaling would take it there",
+            f"the update of {deployment.name} has not reached all replicas, and scaling would take it there",
             status=409,
-            hint=f"decide first: {DMS} promote {short}, or {DMS} cancel {short}",
+            hint=f"decide first: {DMS} deployments promote {short}, or {DMS} deployments cancel {short}",
         )
 
 
@@ -116,7 +116,7 @@ def _merge_into_running(scaled: Ensemble, running: Ensemble) -> Ensemble:
 def _build_not_scalable_refusal(deployment: Deployment) -> Refusal:
     return Refusal(
         "not_scalable",
-        f"the text of {deployment.name} has no place for the number: it lists copies one by one",
+        f"the text of {deployment.name} has no place for the number: it lists replicas one by one",
         status=409,
         hint=f"write `replicas` into the service, or `scale` into its compose file, and use {DMS} apply",
     )

@@ -148,7 +148,7 @@ def get_version(deployment: Deployment, number: int) -> Version:
     """Return a version by its number. Raise Refusal if there is none, or none any more."""
     if (version := deployment.versions.filter(number=number).first()) is None:
         refusal = not_found("version", str(number))
-        refusal.hint = f"{DMS} history {deployment.pk[:ID_SHORT]} lists those that are kept"
+        refusal.hint = f"{DMS} deployments history {deployment.pk[:ID_SHORT]} lists those that are kept"
         raise refusal
     return version
 
@@ -162,7 +162,7 @@ def get_rollback_version(deployment: Deployment) -> Version:
             "no_earlier_version",
             f"no version of {deployment.name} was up before version {deployment.version.number}",
             status=409,
-            hint=f"{DMS} history {deployment.pk[:ID_SHORT]} lists its versions, and --to names one",
+            hint=f"{DMS} deployments history {deployment.pk[:ID_SHORT]} lists its versions, and --to names one",
         )
     return get_version(deployment, number)
 

@@ -91,9 +91,7 @@ def build_version_change(
     """Check an ensemble as the next version. Raise Refusal if it could never run, or if its author may not write it."""
     require_changeable(deployment)
     if deployment.parent_schedule_id:
-        hint = (
-            f"keep `schedule` in its file to change the schedule, or delete that first: {DMS} schedule delete"
-        )
+        hint = f"keep `schedule` in its file to change the schedule, or delete that first: {DMS} schedules delete"
         raise Refusal("run_of_a_schedule", f"{deployment.name} is a run of a schedule", status=409, hint=hint)
     owner, wanted, guest = (
         deployment.owner,
@@ -221,7 +219,8 @@ def _build_conflict_refusal(deployment: Deployment, base: int) -> Refusal:
         "version_conflict",
         detail,
         status=409,
-        hint=f"apply again with what you want to keep of: {DMS} history {deployment.pk[:8]} {base} {wanted.number}",
+        hint="apply again with what you want to keep of: "
+        f"{DMS} deployments history {deployment.pk[:8]} {base} {wanted.number}",
         version=wanted.number,
         author=wanted.author_name,
     )

@@ -71,4 +71,4 @@ def find_hook_refusal(hook: Hook, now: datetime) -> Refusal | None:
 
 def format_hook_renewal_hint(deployment: Deployment) -> str:
     """Return the advice to renew the hook of a deployment."""
-    return f"get a new address: {DMS} hook renew {deployment.pk[:8]}"
+    return f"get a new address: {DMS} deployments hook renew {deployment.pk[:8]}"

@@ -80,7 +80,7 @@ def _require_may_create_hook(deployment: Deployment, by: Identity) -> None:
 
 
 def _build_no_hook_refusal(deployment: Deployment) -> Refusal:
-    hint = f"create one: {DMS} hook new {deployment.pk[:8]}"
+    hint = f"create one: {DMS} deployments hook new {deployment.pk[:8]}"
     return Refusal("no_hook", f"{deployment.name} has no hook", status=409, hint=hint)
 
 

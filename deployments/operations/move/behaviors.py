@@ -31,7 +31,7 @@ class MoveRequest(Message):
         None,
         alias="DeadlineSeconds",
         gt=0,
-        description="It goes back after so many seconds without progress.",
+        description="Roll back after this many seconds without progress.",
     )
     agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
 

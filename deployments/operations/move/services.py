@@ -58,7 +58,7 @@ class MovePlan:
             "the move makes a version with the new `peer`: write that into your file, too": self.pinned,
         }
         return [text for text, holds in conditions.items() if holds] + [
-            f"nothing of {name} runs, so its volumes stay on {home.name}; {DMS} volume copy copies them"
+            f"nothing of {name} runs, so its volumes stay on {home.name}; {DMS} volumes copy copies them"
             for name, home in self.idle.items()
         ]
 
@@ -85,7 +85,10 @@ def plan_move(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> M
     if pinned and target is None:
         text = f"`peer` ties {deployment.name} to its machine"
         raise Refusal(
-            "pinned", text, status=409, hint=f"name the new one: {DMS} move {deployment.pk[:8]} --to MACHINE"
+            "pinned",
+            text,
+            status=409,
+            hint=f"name the new one: {DMS} deployments move {deployment.pk[:8]} --to MACHINE",
         )
     if target and ensemble.site and not is_node_at_site(target, ensemble.site):
         text = f"`site` ties {deployment.name} to the machines of one site, and {target.name} is none of them"

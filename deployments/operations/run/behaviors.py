@@ -47,7 +47,7 @@ class RunRequest(Message):
         False, alias="NoDependencies", description="Run it even if what the service depends on is not ready."
     )
     name: str = Field("", alias="Name", max_length=200, description="Default: DEPLOYMENT-SERVICE-run.")
-    queue: bool = Field(False, alias="Queue", description="Wait if its node has no room now.")
+    queue: bool = Field(False, alias="Queue", description="Wait if its node has no free capacity now.")
     deadline_s: float | None = Field(None, alias="DeadlineSeconds", description="It must run by then.")
     machines: Machines | None = Field(
         None, alias="Machines", description=f"{MACHINES_HELP} Default: as the deployment."

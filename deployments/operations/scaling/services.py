@@ -126,8 +126,8 @@ def _describe_scale_reason(spec: AutoscaleSpec, load: float, grows: bool) -> str
     if not grows:
         return f"no more were needed for {format_time_span(spec.shrink_after_s)}"
     if spec.cpu:
-        return f"the load is {load:.0f} % of one copy's cores, and each should use {spec.cpu} %"
-    return f"{load:g} requests are in flight, and each copy should have {spec.requests}"
+        return f"the load is {load:.0f} % of one replica's cores, and each should use {spec.cpu} %"
+    return f"{load:g} requests are in flight, and each replica should have {spec.requests}"
 
 
 def _set_replica_count(
@@ -164,6 +164,6 @@ def _record_refusal(deployment: Deployment, service: str, refusal: Refusal) -> N
     """Say once why a service stays as it is. It asks again for as long as its load lasts."""
     last = deployment.events.filter(kind=EventKind.SCALE, data__service=service).last()
     if last is None or last.data.get("refused") != refusal.code:
-        text = f"{service} cannot have all copies that its load asks for: {refusal.detail}"
+        text = f"{service} cannot have all replicas that its load asks for: {refusal.detail}"
         record_timeline_event(deployment, EventKind.SCALE, text[:1000], service=service, refused=refusal.code)
         broadcast_deployment_change(deployment)

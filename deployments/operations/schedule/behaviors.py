@@ -60,7 +60,7 @@ def schedule_change(call: Call, request: messages.ScheduleChangeRequest) -> mess
     audit="run the schedule {ID} now",
 )
 def schedule_run(call: Call, request: messages.ScheduleRequest) -> messages.RunEntry:
-    """Run a schedule now, as its owner. The answer is the run, which may also wait or have been refused."""
+    """Run a schedule now, as its owner. The response is the run, which may also wait or have been refused."""
     return serialize_schedule_run(
         services.run_schedule_now(_get_requested_schedule(call, request), call.invoker, call.now)
     )
@@ -97,7 +97,7 @@ def schedule_pause(call: Call, request: messages.ScheduleRequest) -> messages.Sc
     share=Level.MANAGE,
 )
 def schedule_resume(call: Call, request: messages.ScheduleRequest) -> messages.ScheduleEntry:
-    """Let a paused schedule go on with its next time."""
+    """Resume a paused schedule at its next due time."""
     return _serialize_schedule(
         call, services.set_schedule_paused(_get_requested_schedule(call, request), call.now, paused=False)
     )

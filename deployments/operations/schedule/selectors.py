@@ -52,7 +52,7 @@ def get_schedule(identity: Identity, key: str, to: str) -> Schedule:
         schedule = require_unique(active, key, what="schedules", spell=lambda row: row.pk) or named.last()
     if schedule is None:
         refusal = not_found("schedule", key[:80])
-        refusal.hint = f"give its name, OWNER/NAME or its id; {DMS} schedule list lists them"
+        refusal.hint = f"give its name, OWNER/NAME or its id; {DMS} schedules list lists them"
         raise refusal
     if reason := describe_schedule_denial(identity, schedule, to):
         hint = f"ask {schedule.owner}, or an admin of the organisation for another role in the team"

@@ -64,7 +64,7 @@ def find_schedule_to_replace(owner: Identity, name: str, *, replaces: bool) -> S
         if replaces:
             return existing
         hint = (
-            f"choose another name, or replace it: {DMS} apply does, and {DMS} schedule change sets its times"
+            f"choose another name, or replace it: {DMS} apply does, and {DMS} schedules change sets its times"
         )
         raise Refusal("schedule_exists", f"you have a schedule {name} already", status=409, hint=hint)
     if list_same_name_deployments(owner, name).exists():
@@ -72,7 +72,7 @@ def find_schedule_to_replace(owner: Identity, name: str, *, replaces: bool) -> S
         raise Refusal("name_taken", f"your deployment {name} has not ended", status=409, hint=hint)
     if own.count() >= NUMBERS.schedules_max_count:
         text = f"you have {NUMBERS.schedules_max_count} schedules, and nobody may have more"
-        raise Refusal("too_many_schedules", text, status=409, hint=f"delete one: {DMS} schedule delete NAME")
+        raise Refusal("too_many_schedules", text, status=409, hint=f"delete one: {DMS} schedules delete NAME")
     return None
 
 

@@ -72,9 +72,9 @@ def describe_wake_progress(deployment_id: str) -> str:
     """Return in words what a waking deployment waits for. Every visitor may read this."""
     for deployment in Deployment.objects.filter(pk=deployment_id):
         if place := compute_queue_positions([deployment]).get(deployment.pk):
-            return f"it waits for room, at place {place.number} of {place.of} in the queue"
+            return f"it waits for capacity, at place {place.number} of {place.of} in the queue"
         if deployment.asleep_at or deployment.status in states.PLACING:
-            return "it asks its machine for room"
+            return "it asks its machine for capacity"
         if deployment.allocations.filter(status=Allocation.Status.PENDING).exists():
-            return "it has room, and starts"
+            return "it has capacity, and starts"
     return "it has started, and gets ready"

@@ -14,12 +14,12 @@ from deployments.storage.files.messages import Digest
 from node.actors.rules.message import Message
 
 Name = Annotated[str, StringConstraints(pattern=f"^{NAME.pattern}$")]
-CHOSEN_HERE = "A member of the original without effect: the site chooses this itself."
+CHOSEN_HERE = "A field of the original without effect: the site chooses this itself."
 NO_FOLDERS = "Must be empty; only an ensemble can give a virtual machine a volume."
 
 
 class VmEngine(Message):
-    """The kind of the virtual machine, and the members of its execution as in an ensemble."""
+    """The kind of the virtual machine, and the fields of its execution as in an ensemble."""
 
     type: Literal["vm", "firecracker"] = Field("vm", alias="type")
     params: dict[str, Any] = Field(

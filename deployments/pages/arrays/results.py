@@ -1,4 +1,4 @@
-"""The logs and results of an array as one tar archive, in the folders that `./dms array fetch` makes."""
+"""The logs and results of an array as one tar archive, in the folders that `./dms deployments array fetch` makes."""
 
 from __future__ import annotations
 

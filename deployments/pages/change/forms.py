@@ -45,7 +45,7 @@ class ServiceForm(forms.Form):
     image = _make_text_field("Image")
     command = _make_text_field("Command", forms.TextInput({**_WIDGET_ATTRS, "class": "form-control mono"}))
     copies = forms.IntegerField(
-        label="Copies",
+        label="Replicas",
         min_value=0,
         required=False,
         show_hidden_initial=True,
@@ -143,7 +143,7 @@ def apply_service_forms(text: str, bound_forms: list[ServiceForm]) -> str | None
         return None
     if parse_ensemble(text).ensemble is None:
         changed[0].add_error(
-            None, "The text has a problem. Mend that first, and these values are written into it."
+            None, "The text has a problem. Fix that first, and these values are written into it."
         )
         return None
     values = {form.service: {name: form.cleaned_data[name] for name in form.changed_data} for form in changed}

@@ -109,7 +109,7 @@ class FillResponse(Message):
     )
     allowances: list[str] = Field(alias="Allowances", description="Those that a compose template needs.")
     differences: list[str] = Field(
-        alias="Differences", description="The members of its compose file that differ here."
+        alias="Differences", description="The fields of its compose file that differ here."
     )
 
 
@@ -171,7 +171,7 @@ def _build_folder_value(template: Template, digest: str) -> dict[str, str]:
             "invalid_value", "Folder: this is no digest", status=422, hint="upload the folder first"
         )
     if template.head or "execution:" not in map(str.strip, template.text.splitlines()):
-        hint = f"deploy it, and bring the files into one of its volumes: {DMS} volume sync FOLDER VOLUME"
+        hint = f"deploy it, and bring the files into one of its volumes: {DMS} volumes sync FOLDER VOLUME"
         raise Refusal("invalid_value", f"{template.name} has no place for a folder", status=422, hint=hint)
     return {FOLDER: digest}
 

@@ -37,7 +37,7 @@ class BidRequestSerializer(serializers.ModelSerializer[BidRequest]):
 
 
 class BidSerializer(serializers.ModelSerializer[Bid]):
-    """One node's answer to a bid request."""
+    """One node's response to a bid request."""
 
     deployment_id = serializers.CharField(source="request.deployment_id", read_only=True, allow_null=True)
     round = serializers.IntegerField(source="request.round", read_only=True)

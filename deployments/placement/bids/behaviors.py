@@ -77,7 +77,7 @@ class BidEntry(TypedDict):
 
 
 class RegisteredBidsResponse(Message):
-    """All answers to the bid request: node, ensemble node, verdict, cost, why, reasons, and the signed document."""
+    """All responses to the bid request: node, ensemble node, verdict, cost, why, reasons, and the signed document."""
 
     bids: list[Shaped[BidEntry]] = Field(alias="Bids")
 

@@ -54,7 +54,7 @@ class AllowedSites:
             return fill_reason_fields(where | {"check": OWN_ONLY, "message": self.own_only})
         price = HourlyTotal.from_prices([offer.price]).words
         text = f"{name} could run it{f' ({price})' if price else ''}, but {self.person} has not accepted that site"
-        hint = f"{self.person} can accept it: {DMS} accept-site {offer.site}"
+        hint = f"{self.person} can accept it: {DMS} costs accept-site {offer.site}"
         # A deployment in the queue keeps waiting, because the person may still accept.
         return fill_reason_fields(
             where | {"check": CONSENT, "message": text, "hint": hint, "passing": TRANSIENT}
@@ -107,6 +107,6 @@ def build_consent_refusal(person: str, strangers: Sequence[Stranger]) -> Refusal
         CONSENT_NEEDED,
         f"it would run at {names}, whose owner can read its files and secrets, and {person} has not accepted that",
         status=409,
-        hint=f"{person} can accept it: {DMS} accept-site {strangers[0]['site']}",
+        hint=f"{person} can accept it: {DMS} costs accept-site {strangers[0]['site']}",
         consent=list(strangers),
     )

@@ -183,7 +183,7 @@ def _find_broken_constraint(
         for replica in group
         if replica in colocated
     ]:
-        return Reason("spread", f"it already has {replicas[0]}, a copy of the same service", "spread")
+        return Reason("spread", f"it already has {replicas[0]}, a replica of the same service", "spread")
     return _find_capacity_violation(problem, offer, colocated) or _find_edge_violation(problem, offer, others)
 
 

@@ -16,7 +16,7 @@ POOL: Final = "/dms/node/deployment/plan/machines"
 
 @behavior(POOL, request=PoolRequest, response=PoolResponse)
 def pool_list(call: Call, request: PoolRequest) -> PoolResponse:
-    """List the machines of this site and those that other sites lend to it, with their free room and prices."""
+    """List the machines of this site and those that other sites lend to it, with their free capacity and prices."""
     if own_only := resolve_allowed_sites(call.invoker, Machines.ACCEPTED, None).own_only:
         return build_machine_pool(call.invoker, request, own_only=own_only)
     return build_machine_pool(call.invoker, request, list_lending_sites(refresh=request.ask))

@@ -25,7 +25,7 @@ class PoolGpus(Message):
 
 
 class PoolMachine(Message):
-    """A machine with its room. A lent one tells only what its bids tell, so it has no totals."""
+    """A machine with its capacity. A lent machine reports only what its bids contain, so it has no totals."""
 
     name: str = Field(alias="Name")
     peer_id: str = Field(alias="PeerID", description="An ensemble names it so, as `peer`.")
@@ -52,18 +52,20 @@ class PoolMachine(Message):
 
 
 class PoolSite(Message):
-    """A site with its machines, as its last answer showed them."""
+    """A site with its machines, as its last response showed them."""
 
     name: str = Field(alias="Name")
     did: str = Field("", alias="DID", description="Empty for this site.")
     answered_at: datetime | None = Field(None, alias="AnsweredAt", description="Absent: it has not yet.")
-    current: bool = Field(True, alias="Current", description="False: the answer is old, and counts nowhere.")
+    current: bool = Field(
+        True, alias="Current", description="False: the response is old, and counts nowhere."
+    )
     why: str = Field("", alias="Why", description="Why it has not answered the last question.")
     machines: list[PoolMachine] = Field(default_factory=list, alias="Machines")
 
 
 class PoolTotals(Message):
-    """The room on all machines that take work, whatever the request has left out."""
+    """The capacity of all machines that take work, whatever the request has left out."""
 
     gpus_free: int = Field(alias="GPUsFree")
     gpus: int = Field(alias="GPUs")
@@ -74,13 +76,15 @@ class PoolTotals(Message):
 
 
 class PoolRequest(Message):
-    """The machines to list. Without a member, all."""
+    """The machines to list. Without a field, all."""
 
     gpu: bool = Field(False, alias="GPU", description="Only those with a free GPU.")
     no_charge: bool = Field(False, alias="NoCharge", description="Only those that cost nothing.")
-    cores: float = Field(0, alias="Cores", ge=0, le=1e6, description="Only those with so many free cores.")
+    cores: float = Field(
+        0, alias="Cores", ge=0, le=1e6, description="Only those with at least this many free cores."
+    )
     memory_gib: float = Field(0, alias="MemoryGiB", ge=0, le=1e9, description="And so much free memory.")
-    ask: bool = Field(True, alias="Ask", description="False: wait for no site, and take its last answer.")
+    ask: bool = Field(True, alias="Ask", description="False: wait for no site, and take its last response.")
 
     @property
     def filters(self) -> bool:

@@ -24,7 +24,7 @@ from node.capability.rules.money import HourlyTotal, InvalidSettingError, Money,
 from node.machine.services.hardware import usage_of
 from node.models import Node
 
-NOT_PLACED = "no machine has room now, so nobody knows the price yet"
+NOT_PLACED = "no machine has capacity now, so nobody knows the price yet"
 AGREE = 'send "Agreed": true to deploy it all the same'
 
 

@@ -112,5 +112,5 @@ def queue_weight(call: Call, request: WeightRequest) -> QueueGroupLine:
 def _resolve_group(invoker: Identity, name: str) -> Team | Identity:
     if "/" in name:
         return get_visible_team(invoker, name)
-    hint = f"give an account's name, a DID or organisation/team; {DMS} user list shows accounts"
+    hint = f"give an account's name, a DID or organisation/team; {DMS} people list shows accounts"
     return resolve_identity(name, hint)

@@ -24,7 +24,7 @@ from node.actors.rules.message import Empty, Message
 from node.actors.rules.shapes import Shaped
 
 SET = "/dms/node/quota/set"
-ACCOUNT_HINT = f"give an account's name or a DID; {DMS} user list shows them"
+ACCOUNT_HINT = f"give an account's name or a DID; {DMS} people list shows them"
 Amount = int | float | str
 
 
@@ -86,7 +86,7 @@ class QuotaUse(TypedDict):
 class QuotaResponse(Message):
     """The limits and the use of one account.
 
-    All have the same members: deployments, cpu_centicores, ram_bytes, disk_bytes, gpus, running_time_s.
+    All have the same fields: deployments, cpu_centicores, ram_bytes, disk_bytes, gpus, running_time_s.
     """
 
     identity: str = Field(alias="Identity", description="DID of the account; empty: everybody.")

@@ -171,11 +171,11 @@ def list_exceeded_limits(
     deleting them frees it.
     """
     stored = [
-        (volumes_bytes, "volumes", f"delete volumes that you do not need ({DMS} volume list), "),
+        (volumes_bytes, "volumes", f"delete volumes that you do not need ({DMS} volumes list), "),
         (
             kept_bytes,
             "kept containers",
-            f"delete stopped deployments ({DMS} get allocations --sort=-kept_bytes), ",
+            f"delete stopped deployments ({DMS} deployments get allocations --sort=-kept_bytes), ",
         ),
     ]
     reasons = []

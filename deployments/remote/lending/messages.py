@@ -94,7 +94,7 @@ class LendingResponse(Message):
 
 
 class LendingPauseRequest(Message):
-    """The wish to pause lending, or to resume it."""
+    """A request to pause lending, or to resume it."""
 
     pause: bool = Field(True, alias="Pause", description="False resumes it.")
     now: bool = Field(False, alias="Now", description="Running work of other sites has to leave, too.")

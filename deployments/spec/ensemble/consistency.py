@@ -254,7 +254,7 @@ def _check_named_networks(ensemble: Ensemble, report: ProblemReport, locator: So
                 error(f"the subnets of {network.name} and {other.name} overlap", "give each network its own")
             elif attachment.address and spec.replicas > 1:
                 error(
-                    f"only one copy of {name} can have the address {attachment.address}",
+                    f"only one replica of {name} can have the address {attachment.address}",
                     "leave the address out",
                 )
             elif attachment.address and (holder := holders.setdefault(attachment.address, name)) != name:

@@ -164,7 +164,9 @@ class Ensemble(Spec):
         key="max_runtime",
     )
     sleep_after_ns: int | None = declare_field(
-        IDLE_TIME, "it frees its room after so long without use, and the next use wakes it", key=SLEEP_AFTER
+        IDLE_TIME,
+        "scale to zero: it frees its capacity after this idle time, and the next use wakes it",
+        key=SLEEP_AFTER,
     )
     spread: bool = declare_field(field_types.flag(), "no two nodes on the same machine")
     spread_evenly: bool = declare_field(
@@ -215,7 +217,7 @@ class Ensemble(Spec):
         if not times or self.sleep_after_ns:
             return self.sleep_after_ns
         if len(times) < len(services) or self.sleep_after_ns == 0:
-            message = "with `min: 0`, the last copy ends only when the whole deployment sleeps"
+            message = "with `min: 0`, the last replica ends only when the whole deployment sleeps"
             reader.error(SLEEP_AFTER, message, "write `sleep_after: 10m`, or deploy that service by itself")
         return max(times)
 

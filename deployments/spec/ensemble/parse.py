@@ -78,7 +78,7 @@ class EnsembleParseResult:
     def require_ensemble(self) -> Ensemble:
         """Return the ensemble. Raise the Refusal `invalid_ensemble` with every error if there is none."""
         if self.ensemble is None:
-            hint = f"{DMS} validate FILE shows every error with its line"
+            hint = f"{DMS} deployments validate FILE shows every error with its line"
             raise build_problems_refusal(
                 "invalid_ensemble", "the ensemble is invalid", self.errors, hint, lines=True
             )
@@ -188,7 +188,7 @@ def _read_ensemble(root: Mapping, report: ProblemReport, numbers: Numbers) -> En
     if canonical and isinstance(inner, Mapping):
         root = inner
     elif isinstance(wrapped := root.items.get("ensembleV1"), Mapping) and len(root.items) == 1:
-        report.warn("ensembleV1", root.mark, "`ensembleV1` around the members is an older form", "remove it")
+        report.warn("ensembleV1", root.mark, "`ensembleV1` around the fields is an older form", "remove it")
         root = wrapped
     offered = (numbers.port_range_from, numbers.port_range_to)
     top = FieldReader(

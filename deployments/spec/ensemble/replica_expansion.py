@@ -135,7 +135,7 @@ def list_shared_writer_warnings(ensemble: Ensemble) -> list[Problem]:
             join_field_path(join_field_path("allocations", service), "replicas"),
             0,
             0,
-            f"the copies of {service} write to the volume {volume} together, which destroys a database",
+            f"the replicas of {service} write to the volume {volume} together, which destroys a database",
             SHARE_OR_SPREAD,
         )
         for service, volume in sorted({key[1:] for key, writer_count in writers.items() if writer_count > 1})

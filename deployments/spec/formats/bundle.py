@@ -82,7 +82,7 @@ class Bundle:
                 type(number) is int and 0 <= number <= SIZE_MAX for number in (bundle.entries, bundle.size)
             )
             if not numbers or bundle.type not in (FILE, FOLDER) or not all(map(is_digest, bundle.list)):
-                raise ValueError("a member has an invalid value")
+                raise ValueError("a field has an invalid value")
         except (ValueError, KeyError, TypeError, RecursionError) as error:
             raise InvalidBundleError(f"this is no bundle: {type(error).__name__}: {error}"[:200]) from None
         return bundle

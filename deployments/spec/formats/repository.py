@@ -58,7 +58,7 @@ class Repository:
         """Advice for a repository that its server does not show."""
         if not self.login_secret_names:
             return self.HINT
-        return f"check the address; a private repository needs a token: {DMS} secret set {self.login_secret_names[-1]}"
+        return f"check the address; a private repository needs a token: {DMS} secrets set {self.login_secret_names[-1]}"
 
     @classmethod
     def parse(cls, text: str) -> Repository:

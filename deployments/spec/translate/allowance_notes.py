@@ -11,7 +11,7 @@ from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.translate.notes import ComposeSection, Translation
 from node.allowance.rules import AllowanceHint, has_allowance
 
-ALLOW = f"{DMS} allow "
+ALLOW = f"{DMS} machines allow "
 
 
 def record_needed_allowance(service: ComposeSection, key: str, allowance: str) -> None:

@@ -140,7 +140,7 @@ def _read_secrets(build: ComposeSection, local_files: LocalFiles) -> list[dict[s
         if source_fields := {key: value[key] for key in ("secret", "content") if key in value}:
             by_id[target] = {"id": target} | source_fields
         elif value:
-            hint = f"store it with {DMS} secret set, and write `external: true`"
+            hint = f"store it with {DMS} secrets set, and write `external: true`"
             build.notes.record_difference(path, row.mark, f"the secret {name[:60]!r} is no short text", hint)
         elif (SECRETS, name) not in local_files.shared:
             build.notes.record_error(

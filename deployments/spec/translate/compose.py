@@ -255,7 +255,10 @@ def _emit_and_verify(assembly: Assembly, notes: TranslationNotes) -> Translation
 
 def _build_size_error(path: str, mark: SourcePosition) -> ParserLimitError:
     message = f"the ensemble of this project is larger than {NUMBERS.ensemble_max_bytes >> 10} KiB"
-    hint = "each copy repeats the variables and files of its service: mount long texts as files, or split the project"
+    hint = (
+        "each replica repeats the variables and files of its service: "
+        "mount long texts as files, or split the project"
+    )
     return ParserLimitError(Problem(path, mark.line, mark.column, message, hint, mark.file))
 
 
@@ -265,7 +268,7 @@ def _sort_problems(problems: list[Problem]) -> tuple[Problem, ...]:
 
 def _format_header(notes: TranslationNotes) -> list[str]:
     return [
-        f"{COMPOSE_HEADER} by {DMS} translate.",
+        f"{COMPOSE_HEADER} by {DMS} deployments translate.",
         "#",
         *format_comment_block(
             "Not carried over, or not as it was written:", _sort_problems(notes.not_carried)
@@ -358,7 +361,7 @@ def _read_services(
         if size > NUMBERS.ensemble_max_bytes:
             raise _build_size_error(path, mark)
         if service.replicas == 0:
-            notes.record_difference(path, mark, "0 copies are asked for: the service is left out")
+            notes.record_difference(path, mark, "0 replicas are asked for: the service is left out")
         services.append(service)
     if dialect:
         dialect.resize_services(services)

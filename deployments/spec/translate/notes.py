@@ -48,7 +48,7 @@ class Translation:
     assumed: tuple[Problem, ...]
 
     def document(self) -> dict[str, Any]:
-        """Return the JSON that `./dms translate --json` prints."""
+        """Return the JSON that `./dms deployments translate --json` prints."""
         return {
             "translated": self.text is not None,
             "ensemble": self.text,
@@ -248,12 +248,12 @@ class ComposeSection:
     def _report_unknown_field(self, key: str, known_fields: frozenset[str]) -> None:
         """Refuse a misspelt member, as compose does. One that resembles none may be from a later specification."""
         if close := _list_close_matches(key[:60].lower(), known_fields):
-            message = f"{key[:60]!r} is no member of compose files"
+            message = f"{key[:60]!r} is not a field of compose files"
             self.notes.record_error(
                 self.format_path(key), self.locate_key(key), message, f"did you mean {close[0]}?"
             )
         else:
-            self.record_difference(key, "this program does not know the member")
+            self.record_difference(key, "this program does not know the field")
 
 
 @lru_cache(maxsize=1024)

@@ -39,7 +39,7 @@ PULL_POLICIES = {"missing": "missing", "if_not_present": "missing", "build": "mi
 UNSUPPORTED_REASONS = {
     "logging": "logging drivers: the node keeps the logs",
     "network_mode": "a network outside the file: the deployment's default network takes its place",
-    "placement": f"the placement of Swarm: `{EXTENSION_KEY}: {{spread: true}}` puts copies on different machines",
+    "placement": f"the placement of Swarm: `{EXTENSION_KEY}: {{spread: true}}` puts replicas on different machines",
 }
 
 
@@ -226,7 +226,7 @@ def _read_replicas(service: ComposeSection, deploy: ComposeSection | None) -> in
                 part.format_path(key), part.locate_key(key), message, f"0 to {limits.SERVICE_REPLICAS.most}"
             )
     if deploy is not None and deploy.read_text("mode") == "global":
-        deploy.record_difference("mode", "one copy on every machine: there is only one copy here")
+        deploy.record_difference("mode", "one replica on every machine: there is only one replica here")
     return count
 
 

@@ -108,7 +108,7 @@ class VolumeRestoreRequest(Message):
         "", alias="File", max_length=PATH_MAX, description="The path of one file in the volume."
     )
     new_path: str = Field(
-        "", alias="FileAs", max_length=PATH_MAX, description="The path that this file gets."
+        "", alias="FileAs", max_length=PATH_MAX, description="Restore the file under this path."
     )
     replace: bool = Field(
         False,

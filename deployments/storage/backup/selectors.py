@@ -176,6 +176,6 @@ def require_snapshot(identity: Identity, number: int) -> Snapshot:
     row = snapshots_visible_to(identity).filter(pk=number).first()
     if row is None:
         refusal = not_found("backup", str(number))
-        refusal.hint = f"{DMS} volume backups lists them"
+        refusal.hint = f"{DMS} volumes backups lists them"
         raise refusal
     return row

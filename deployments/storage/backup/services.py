@@ -71,7 +71,7 @@ def _notify_owner(volume: Volume, error: str) -> None:
             Kind.FAILED,
             key=prefix + fingerprint_errors(error),
             title=f"The volume {volume.name} has got no backup",
-            text="The page of its backups says why. Your other volumes with the same trouble send nothing.",
+            text="The page of its backups says why. Your other volumes with the same problem send nothing.",
             path=f"/volumes/{volume.pk}/backups/",
         )
     failing = VolumeBackup.objects.filter(volume__owner=volume.owner_id).exclude(fault="")
@@ -93,7 +93,7 @@ def report_completeness(volume: Volume, snapshot: Snapshot) -> None:
         key=key,
         title=f"The backup of the volume {volume.name} is incomplete",
         text=f"{snapshot.incomplete}. Until it has, backups also take the volumes in its `leave_out`. "
-        f"For a dump, run `{DMS} volume backup {volume.name}` while the service runs.",
+        f"For a dump, run `{DMS} volumes backup {volume.name}` while the service runs.",
         path=f"/volumes/{volume.pk}/backups/",
     )
 

@@ -77,7 +77,7 @@ def get_mountable_dataset(owner: Identity, name: str, stored_owner: str = "") ->
 def _build_missing_refusal(name: str) -> Refusal:
     text = f"the dataset {name} does not exist, has failed, is withdrawn, or is not published to you"
     return Refusal(
-        "dataset_missing", text, status=404, hint=f"{DMS} volume datasets lists those that you may mount"
+        "dataset_missing", text, status=404, hint=f"{DMS} volumes datasets lists those that you may mount"
     )
 
 

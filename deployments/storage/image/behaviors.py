@@ -108,7 +108,7 @@ def _require_image(rows: QuerySet[Image], name: str) -> Image:
     matches = [row for row in present if row.image_id in keys] or list(rows.filter(image_id="", wanted=name))
     if not matches:
         refusal = not_found("image", name)
-        refusal.hint = f"{DMS} image list shows the images that you may see"
+        refusal.hint = f"{DMS} machines image list shows the images that you may see"
         raise refusal
     if len(matches) > 1:
         places = ", ".join(row.node.name for row in matches[:SHOWN])

@@ -25,10 +25,10 @@ from deployments.storage.files.services import get_shared_upload_store, get_uplo
 from node.machine.rules.quantities import format_byte_size
 
 VM: Final = "vm"
-_HINT: Final = f"{DMS} vm image delete NAME deletes one"
+_HINT: Final = f"{DMS} deployments vm image delete NAME deletes one"
 DISK_IMAGE_SLOTS = Supply("disk images", "vm_images_max_count", "too_many", _HINT, status=409)
 DISK_IMAGE_SPACE = Supply(
-    "room for disk images", "vm_images_max_bytes", "images_full", _HINT, status=409, shown=format_byte_size
+    "space for disk images", "vm_images_max_bytes", "images_full", _HINT, status=409, shown=format_byte_size
 )
 
 
@@ -55,7 +55,7 @@ def add_disk_image(*, owner: Identity, name: str, url: str, checksum: str, bundl
             "name_taken",
             f"{owner} has an image {name} already",
             status=409,
-            hint=f"choose another name, or delete it first: {DMS} vm image delete {name}",
+            hint=f"choose another name, or delete it first: {DMS} deployments vm image delete {name}",
         ) from None
     return row
 
@@ -137,8 +137,8 @@ def _resolve_image_file(owner: Identity, name: str, place: str, path: str, store
             "image_missing",
             f"{path}.image: this site has no image {name}{whose}",
             status=409,
-            hint=f"{DMS} vm image list shows them; to upload the file beside the ensemble, "
-            f"write `${{folder:{name}}}`",
+            hint=f"{DMS} deployments vm image list shows them; "
+            f"to upload the file beside the ensemble, write `${{folder:{name}}}`",
         )
     if row.bundle and row.state == VmImage.State.FAILED:
         raise Refusal("image_missing", f"{path}.image: {name}: {row.progress}", status=409)

@@ -85,5 +85,5 @@ def image_delete(request: HttpRequest, pk: int) -> HttpResponse:
     with flash_refusals(request):
         name = image.wanted or image.image_id
         invoke_as_user(request, DELETE, {"Name": name, "Node": image.node.name})
-        messages.info(request, f"The image {image} is deleted. Its room will be free in a moment.")
+        messages.info(request, f"The image {image} is deleted. Its space will be free in a moment.")
     return redirect("images")

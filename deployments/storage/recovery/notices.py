@@ -50,16 +50,16 @@ def list_recovery_warnings(deployment: Deployment, ensemble: Ensemble) -> list[P
 def _iter_backup_warnings(homes: VolumeHomes) -> Iterator[tuple[str, str]]:
     waits, home = f"{homes.spec.name} would wait for its lost machine", homes.home
     if (backups := find_backup_repository()) is None:
-        hint = f"an administrator sets them up: {DMS} backups set ADDRESS"
+        hint = f"an administrator sets them up: {DMS} site backups set ADDRESS"
         yield f"{waits}: this site has no backups set up", hint
         return
     if not backups.schedule:
         text = f"the volumes of {homes.spec.name} have no backup schedule, so their newest backup may be very old"
-        yield text, f"an administrator sets one: {DMS} backups set --schedule CRON"
+        yield text, f"an administrator sets one: {DMS} site backups set --schedule CRON"
     if home and home.site:
-        yield f"{waits}: {OTHER_SITE}", f"{DMS} move takes it to one"
+        yield f"{waits}: {OTHER_SITE}", f"{DMS} deployments move takes it to one"
     for volume in homes.list_copies_on(home.peer_id) if home and not home.site else ():
-        save = f"{DMS} volume backup {volume.name} makes one"
+        save = f"{DMS} volumes backup {volume.name} makes one"
         if find_excluding_service(volume):
             continue
         if VolumeBackup.objects.filter(volume=volume, left_out=True).exists():

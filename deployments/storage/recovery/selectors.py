@@ -138,6 +138,6 @@ def list_unfit_restore_nodes(deployment_key: str, node: str, volumes: Sequence[V
         namesakes.exclude(node=volumes[0].node_id).exclude(copied_by__in=restores).select_related("node")
     ):
         text = f"{other.node.name} has another volume called {other.name}, which a backup must not overwrite"
-        hint = f"if you do not need it: {DMS} volume delete {other.name} --id {other.pk}"
+        hint = f"if you do not need it: {DMS} volumes delete {other.name} --id {other.pk}"
         reasons[other.node.peer_id] = Reason("volume", text, path, hint=hint)
     return reasons

@@ -89,7 +89,7 @@ def store_secret(
         )
     if not data:
         raise _build_invalid_refusal(
-            "Secret", "the value is empty", f"delete the secret instead: {DMS} secret delete {name}"
+            "Secret", "the value is empty", f"delete the secret instead: {DMS} secrets delete {name}"
         )
     if len(data) > NUMBERS.secret_max_bytes:
         limit = f"a secret has at most {NUMBERS.secret_max_bytes} bytes, and this one has {len(data)}"
@@ -100,7 +100,7 @@ def store_secret(
             "too_many_secrets",
             f"{team or owner} has {NUMBERS.secrets_max_count} secrets already, which is the limit",
             status=409,
-            hint=f"delete one that nobody uses: {DMS} secret list",
+            hint=f"delete one that nobody uses: {DMS} secrets list",
         )
     sealed = custody.seal_secret(os.urandom(SEED_BYTES) + data, PURPOSE)
     store = Secret.objects.get_or_create if generated else Secret.objects.update_or_create
@@ -149,7 +149,7 @@ def _explain_missing(name: str, usable: UsableSecrets, path: str) -> Reason:
             "secret", text, path, hint=f"set it again; {DMS} apply takes the one that has this name now"
         )
     team, _, last = name.rpartition("/")
-    command = f"{DMS} secret set {last[:100]}" + (f" --team {team}" if team else "")
+    command = f"{DMS} secrets set {last[:100]}" + (f" --team {team}" if team else "")
     hint = f"set it: {command}"
     if similar_name := find_close_match(name, usable.found):
         hint = f"did you mean {similar_name}?; {hint}"

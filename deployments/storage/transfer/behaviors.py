@@ -66,9 +66,11 @@ def copy_cancel(call: Call, request: CopyCancelRequest) -> CopyItem:
         raise not_found("copy", request.id)
     if row.moves:
         text = f"copy {row.pk} belongs to the move of a deployment"
-        raise Refusal("part_of_move", text, status=409, hint=f"{DMS} cancel DEPLOYMENT ends the move")
+        raise Refusal(
+            "part_of_move", text, status=409, hint=f"{DMS} deployments cancel DEPLOYMENT ends the move"
+        )
     if not abort_transfer(row, TransferState.CANCELLED) and row.state == TransferState.DONE:
-        hint = f"{DMS} volume delete {row.name} --node {row.target.peer_id} deletes it"
+        hint = f"{DMS} volumes delete {row.name} --node {row.target.peer_id} deletes it"
         raise Refusal("ended", f"copy {row.pk} has finished", status=409, hint=hint)
     return build_copy_item(row)
 

@@ -48,7 +48,7 @@ def require_free_volume_name(existing: Volume | None, *, replace: bool) -> None:
         return
     name, node = split_person_key(existing.name)[0], existing.node.name
     if existing.disputed or not (replace or existing.missing_at):
-        hint = f"--replace overwrites it, and {DMS} volume delete {name} --node {node} deletes it"
+        hint = f"--replace overwrites it, and {DMS} volumes delete {name} --node {node} deletes it"
         raise Refusal("volume_exists", f"{node} has a volume called {name} already", status=409, hint=hint)
     running = Allocation.objects.filter(
         pk__in=map_mounting_allocations([existing])[existing.pk], status=Allocation.Status.RUNNING

@@ -91,7 +91,7 @@ def require_transfer_target(
     )
     if other := busy.first():
         text = f"the volume {name} on {target.name} is part of a copy that has not ended"
-        raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volume cancel {other.pk} ends it")
+        raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volumes cancel {other.pk} ends it")
     require_free_volume_name(existing, replace=replace)
     if not target.site:
         if not (replace and existing):

@@ -101,7 +101,7 @@ def volume_created(call: Call, request: VolumeCreateRequest) -> VolumeItem:
     if other := existing.select_related("node").first():
         text = f"you have a volume called {other.name} already, on {other.node.name}"
         raise Refusal(
-            "volume_exists", text, status=409, hint=f"{DMS} volume copy brings it to another machine"
+            "volume_exists", text, status=409, hint=f"{DMS} volumes copy brings it to another machine"
         )
     node = resolve_any_site_node(request.node) if request.node else call.node
     return _build_volume_item(
@@ -160,7 +160,7 @@ def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
     if not can_see_all_deployments(call.invoker):
         detail = "only an administrator or an operator says whose a volume is"
         raise Refusal("not_authorized", detail, status=403, capability=call.path)
-    owner = resolve_identity(request.to, f"{DMS} user list shows the people of this site")
+    owner = resolve_identity(request.to, f"{DMS} people list shows the people of this site")
     rows = volumes_visible_to(call.invoker).exclude(node__site="").filter(name=request.name)
     rows = rows.filter(pk=request.id) if request.id else rows.filter(stored_as=request.name)
     node = _resolve_node(request.node) if request.node else None
@@ -172,7 +172,7 @@ def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
             "ambiguous" if places else "not_found",
             f"{len(places) or 'no'} nodes of other sites have a volume {request.name} that is not one person's",
             status=409 if places else 404,
-            hint=f"name its node or its id: {DMS} volume assign NAME --to PERSON --node NODE",
+            hint=f"name its node or its id: {DMS} volumes assign NAME --to PERSON --node NODE",
         )
     row = elsewhere.assign_remote_volume(*places.pop(), owner, request.new_name or request.name)
     return _build_volume_item(row, collect_volume_references([row], call.invoker)[row.pk])
@@ -197,7 +197,7 @@ def resolve_requested_volume(call: Call, request: VolumeInfoRequest) -> Volume:
     matches = list(filter_by_owned_name(rows, call.invoker, key, what="volumes").order_by("pk")[: SHOWN + 1])
     if not matches:
         refusal = not_found("volume", request.name)
-        refusal.hint = f"{DMS} volume list shows the volumes that you may see"
+        refusal.hint = f"{DMS} volumes list shows the volumes that you may see"
         raise refusal
     if len(matches) > 1:
         places = ", ".join(
@@ -207,7 +207,7 @@ def resolve_requested_volume(call: Call, request: VolumeInfoRequest) -> Volume:
             "ambiguous",
             f"several volumes are called {request.name}: those of {places}",
             status=409,
-            hint=f"choose one by its node, its owner or its id, as in {DMS} volume show NAME --id {matches[0].pk}",
+            hint=f"choose one by its node, its owner or its id, as in {DMS} volumes show NAME --id {matches[0].pk}",
         )
     return matches[0]
 

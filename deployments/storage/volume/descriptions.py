@@ -108,7 +108,7 @@ def _describe_new(name: str, formerly: Sequence[str], others: Collection[str]) -
     if orphan := unclaimed.select_related("node").first():
         text = (
             f"volume {name} is new; {orphan.node.name} has one of that name whose owner is unknown, "
-            f"and an administrator can give it to you: {DMS} volume assign"
+            f"and an administrator can give it to you: {DMS} volumes assign"
         )
         return VolumeDescription(name, False, note=text)
     near = [item for item in formerly if item in others] + get_close_matches(name, sorted(others), 1, SIMILAR)

@@ -33,7 +33,7 @@ def list_owner_limits(node: Node, owner: Identity | None) -> list[DiskLimit]:
     used, quota = load_disk_quota(owner)
     if owner is not None and quota is not None:
         left = max(0, quota - used)
-        reason = f"the owner's quota leaves room for {format_byte_size(left)}"
+        reason = f"the owner's quota leaves space for {format_byte_size(left)}"
         limits.append(DiskLimit(left, reason, f"quota:{owner.pk}"))
     if (offer := find_onboarded_resources(node)) is not None:
         view = ledger(node)
@@ -43,6 +43,6 @@ def list_owner_limits(node: Node, owner: Identity | None) -> list[DiskLimit]:
         if owner is not None and (percent := node.preferences.get("owner_share")):
             held = sum_settled_volume_bytes(node, owner) + sum_kept_container_bytes(node, owner=owner)
             left = max(0, int(offer.disk_bytes * percent / 100) - held)
-            reason = f"one owner may use {percent:g} % of {node.name}, which leaves room for {format_byte_size(left)}"
+            reason = f"one owner may use {percent:g} % of {node.name}, which leaves space for {format_byte_size(left)}"
             limits.append(DiskLimit(left, reason, f"share:{node.pk}:{owner.pk}"))
     return limits

@@ -98,14 +98,14 @@ class VolumeHomes:
         for copy in self.list_copies_on(self.peer):
             if copy.missing_at:
                 text = f"the files of the volume {format_volume_label(copy)} on {copy.node.name} are gone"
-                delete = f"{DMS} volume delete {copy.name} --id {copy.pk}"
+                delete = f"{DMS} volumes delete {copy.name} --id {copy.pk}"
                 hint = f"restore them there, or begin with an empty volume: {delete}"
                 return Reason("volume", text, path, hint=hint)
             if copy.disputed:
                 text = f"several people used the volume {copy.name} on {copy.node.name}"
                 hint = (
-                    f"an administrator says whose it is ({DMS} volume assign {copy.name} --id {copy.pk} --to PERSON); "
-                    f"to begin with an empty one, {ELSEWHERE_HINT}"
+                    f"an administrator says whose it is ({DMS} volumes assign {copy.name} "
+                    f"--id {copy.pk} --to PERSON); to begin with an empty one, {ELSEWHERE_HINT}"
                 )
                 return Reason("volume", text, path, hint=hint)
         return None

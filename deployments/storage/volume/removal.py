@@ -26,7 +26,7 @@ SHOWN: Final = 10
 def require_non_dataset_volume(row: Volume) -> None:
     """Raise Refusal for a change to a volume with datasets: others rely on their content."""
     if row.name in (DATASETS_VOLUME, COPIES_VOLUME):
-        hint = f"{DMS} volume withdraw NAME frees the room of one, and unused copies go by themselves"
+        hint = f"{DMS} volumes withdraw NAME frees the space of one, and unused copies go by themselves"
         raise Refusal("holds_datasets", f"the volume {row.name} holds datasets", status=409, hint=hint)
 
 
@@ -39,11 +39,11 @@ def delete_volume(row: Volume, caller: Identity | None = None) -> None:
     node = row.node
     require_non_dataset_volume(row)
     if reason := explain_legacy_volume_site(node):
-        hint = f"its operator can delete it there: {DMS} volume delete {row.stored_as}"
+        hint = f"its operator can delete it there: {DMS} volumes delete {row.stored_as}"
         raise Refusal("older_release", reason, status=409, hint=hint)
     if copying := (row.transfers.all() | row.copied_by.all()).filter(state__in=TRANSFER_OPEN).first():
         text = f"volume {row.name} is being copied to {copying.target.name}"
-        raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volume cancel {copying.pk} ends that")
+        raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volumes cancel {copying.pk} ends that")
     if row.missing_at and not node.site:
         delete_volume_row(row)
         return

@@ -93,7 +93,7 @@ def require_volume_permission(identity: Identity, volume: Volume, path: str) -> 
             "not_authorized",
             f"{identity} may not invoke {path} on the volume {volume.name}: {reason}",
             status=403,
-            hint=f"an administrator decides with {DMS} volume assign"
+            hint=f"an administrator decides with {DMS} volumes assign"
             if volume.disputed
             else f"ask {volume.owner} to share more, or an admin of the organisation for another role in the team",
             capability=path,

@@ -38,7 +38,7 @@ class InvitationEntry(Message):
 
 
 class InviteResponse(InvitationEntry):
-    """The invitation with its link, which only this answer shows.
+    """The invitation with its link, which only this response shows.
 
     If the site has no address, the link is a path of this site.
     """
@@ -83,7 +83,7 @@ def user_invite(call: Call, request: InviteRequest) -> InviteResponse:
             "not_from_afar",
             "people can only be invited on the site itself, because the link would cross the network",
             status=409,
-            hint=f"{DMS} user invite",
+            hint=f"{DMS} people invite",
         )
     row, path = invitations.invite_person(
         by=call.invoker, role=request.role, days=request.days, name=request.name, team=request.team

@@ -45,7 +45,7 @@ class TokenEntry(Message):
 
 
 class TokenNewResponse(TokenEntry):
-    """The token with its text, which only this answer shows."""
+    """The token with its text, which only this response shows."""
 
     token: str = Field(alias="Token")
 
@@ -135,7 +135,7 @@ def token_list(call: Call, request: Empty) -> TokenListResponse:
 def token_revoke(call: Call, request: TokenRevokeRequest) -> WaysLeft:
     """Revoke an API token at once. Open sockets and terminals that use it close.
 
-    Tokens that were created with it stay valid, so that a program can replace its own. The answer lists them.
+    Tokens that were created with it stay valid, so that a program can replace its own. The response lists them.
     """
     tokens.revoke_api_token(_resolve_token_owner(call, request.user), request.key)
     return WaysLeft(

@@ -140,7 +140,7 @@ def authenticate_api_token(text: str) -> ApiToken:
 def _build_auth_refusal(
     code: str,
     detail: str,
-    hint: str = f"create another one on the page API tokens or with `{DMS} user token`",
+    hint: str = f"create another one on the page API tokens or with `{DMS} people token`",
 ) -> Refusal:
     return Refusal(code, detail, status=401, hint=hint)
 

@@ -40,7 +40,7 @@ def own_machines(session: Session, choice: str | None, team: str) -> None:
     help="Let a site run the work that you start from pages. Its owner can read the files and secrets of that work.",
 )
 @click.argument("site")
-@click.option("--off", is_flag=True, help="Take it back. What runs there keeps running.")
+@click.option("--off", is_flag=True, help="Withdraw your acceptance. Work that runs there keeps running.")
 def accept_site(session: Session, site: str, off: bool) -> None:
     response = session.call("/dms/node/deployment/consent/accept", {"Site": site, "Accept": not off})
     done = f"{site} is {'no longer ' if off else ''}accepted"

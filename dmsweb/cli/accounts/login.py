@@ -55,7 +55,7 @@ def login(session: Session, address: str, browser: bool) -> None:
     SavedLogin(client.url, token, client.pin).save(session.home)
     name = Transport.connect(session.home, client.url, token).get("/me/")["name"]
     session.show(
-        {"url": client.url, "name": name}, f"logged in to {client.url} as {name}; {DMS} logout ends it"
+        {"url": client.url, "name": name}, f"logged in to {client.url} as {name}; {DMS} site logout ends it"
     )
 
 

@@ -106,12 +106,12 @@ def add(session: Session, name: str, kinds: list[str] | None) -> None:
         raise Refusal(
             "invalid_request",
             "standard input has no address",
-            hint=f"echo https://example.org/hook | {DMS} notice add NAME",
+            hint=f"echo https://example.org/hook | {DMS} activity notice add NAME",
         )
     response = session.call("/dms/notice/channel/add", {"Name": name, "SecretURL": address, "Kinds": kinds})
 
     def render(out: Output) -> None:
-        out.print_line(f"{name} is added; {DMS} notice test {name} tries it")
+        out.print_line(f"{name} is added; {DMS} activity notice test {name} tries it")
         _print_signing_secret(out, response)
 
     session.show(response, render)
@@ -164,7 +164,9 @@ def try_channel(session: Session, name: str) -> None:
         time.sleep(POLL_S)
         newest = session.call("/dms/notice/delivery/list", {"Name": name})["Deliveries"]
         sent = next((delivery for delivery in newest if delivery["ID"] == sent["ID"]), sent)
-    outcome = sent["Answer"] or f"no worker has sent it yet; {DMS} notice log shows the outcome later"
+    outcome = (
+        sent["Answer"] or f"no worker has sent it yet; {DMS} activity notice log shows the outcome later"
+    )
     session.show(sent, f"{sent['State']}: {outcome}")
     if sent["State"] != "delivered":
         session.exit(EXIT_FAILED if sent["State"] == "failed" else EXIT_TIMED_OUT)

@@ -16,7 +16,7 @@ from dmsweb.client.submission import Submitter
 from node.capability.rules.money import ABOVE_LIMIT, InvalidSettingError, Money
 
 accept_price_option = click.option(
-    "--yes", is_flag=True, help="Deploy without a question, whatever it costs."
+    "--yes", is_flag=True, help="Do not ask for confirmation, whatever the price."
 )
 
 

@@ -31,10 +31,12 @@ def listing(session: Session) -> None:
             for name in organisation.get("Asks", ()):
                 out.print_line(
                     f"{name} asks to join {organisation['Name']}: "
-                    f"{DMS} team member {organisation['Name']} {name} member, or --out"
+                    f"{DMS} people team member {organisation['Name']} {name} member, or --out"
                 )
         for other in response.get("Open", ()):
-            hint = "you have asked to join it" if other["Asked"] else f"{DMS} team join {other['Name']}"
+            hint = (
+                "you have asked to join it" if other["Asked"] else f"{DMS} people team join {other['Name']}"
+            )
             out.print_line(f"{other['Name']} is open: {hint}")
 
     session.show(response, render)

@@ -36,7 +36,10 @@ user = create_command_group("user", help="Manage accounts, their roles, login li
 @click.argument("name")
 @click.option("--admin", is_flag=True, help="Make the account an administrator, who may do everything.")
 @click.option(
-    "--role", default="deployer", show_default=True, help=f"Role of the account; `{DMS} role list` shows all."
+    "--role",
+    default="deployer",
+    show_default=True,
+    help=f"Role of the account; `{DMS} people roles list` shows all.",
 )
 @click.option("--password", is_flag=True, help="Ask for a password and set it.")
 def add(session: Session, name: str, admin: bool, role: str, password: bool) -> None:
@@ -71,7 +74,7 @@ def _add_remote_user(session: Session, name: str, *, role: str, password: bool) 
         raise build_local_only_refusal(session, "a password can be set")
     account = invoke_local_or_remote(session, "/dms/user/add", {"Name": name, "Role": role})
     document = {"name": name, "did": account["DID"], "admin": account["Admin"], "role": account["Role"]}
-    hint = f"`{DMS} user login-link {name}` on its machine prints a login link"
+    hint = f"`{DMS} people login-link {name}` on its machine prints a login link"
     session.show(document, f"created {name} at {session.url}; {hint}")
 
 
@@ -102,7 +105,10 @@ def role_(session: Session, name: str, role: str) -> None:
 
 @cli_command("invite", help="Create a link with which one person creates an account.", group=user)
 @click.option(
-    "--role", default="deployer", show_default=True, help=f"Role of the account; `{DMS} role list` shows all."
+    "--role",
+    default="deployer",
+    show_default=True,
+    help=f"Role of the account; `{DMS} people roles list` shows all.",
 )
 @click.option("--name", default="", help="Suggested name; the person may choose another.")
 @click.option(
@@ -186,7 +192,7 @@ def token(
 
 @cli_command(
     "machine-user",
-    help="Say as which user of the machine a person's containers write to its folders; '' removes the user.",
+    help="Set the Linux user as which a person's containers write to the machine's folders; '' removes the user.",
     group=user,
 )
 @click.argument("name")

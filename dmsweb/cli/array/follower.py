@@ -53,7 +53,8 @@ def print_submitted_array(session: Session, array: answers.ArrayView) -> None:
     session.show(array, array["ID"])
     if not session.json:
         session.output.log(
-            f"{array['Name']} has {array['Total']:,} tasks; {DMS} array wait {array['ID'][:8]} --into FOLDER follows it"
+            f"{array['Name']} has {array['Total']:,} tasks; "
+            f"{DMS} deployments array wait {array['ID'][:8]} --into FOLDER follows it"
         )
 
 
@@ -182,10 +183,11 @@ class ArrayFollower:
             into = f" --into {shlex.quote(str(self.into))}" if self.into else ""
             if incomplete:
                 out.print_line(
-                    f"{len(incomplete):,} folders are not whole; {DMS} array fetch {short}{into} tries again"
+                    f"{len(incomplete):,} folders are not whole; "
+                    f"{DMS} deployments array fetch {short}{into} tries again"
                 )
             if array["Failed"] or array["Cancelled"]:
-                out.print_line(f"{DMS} array retry {short}{into} runs the rest again")
+                out.print_line(f"{DMS} deployments array retry {short}{into} runs the rest again")
 
         more: dict[str, object] = {"FirstFailed": failed, "Folder": self.into, "Lacking": incomplete}
         self.session.show(array | more, render)

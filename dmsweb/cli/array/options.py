@@ -107,7 +107,12 @@ def after_options(command: Callable[..., Any]) -> Callable[..., Any]:
         metavar="NAME[:/PATH]",
         help="Start when this deployment or array has succeeded, with its results at PATH. May be repeated.",
     )
-    @click.option("--after-end", multiple=True, metavar="NAME[:/PATH]", help="The same after any end of it.")
+    @click.option(
+        "--after-end",
+        multiple=True,
+        metavar="NAME[:/PATH]",
+        help="Like --after, but also start if that deployment or array has not succeeded.",
+    )
     @functools.wraps(command)
     def wrapper(*args: Any, after: tuple[str, ...], after_end: tuple[str, ...], **others: Any) -> Any:
         dependencies = [

@@ -83,7 +83,9 @@ def logs(session: Session, name: str, index: int, follow: bool) -> None:
     if task is None or not task["Deployment"]:
         problem = f"task {index} has not run: it is {task['State']}" if task else f"there is no task {index}"
         raise Refusal(
-            "not_found", problem, hint=f"{DMS} array show {response['Array']['ID'][:8]} lists the tasks"
+            "not_found",
+            problem,
+            hint=f"{DMS} deployments array show {response['Array']['ID'][:8]} lists the tasks",
         )
     invoke_command("logs", [task["Deployment"], *["--follow"] * follow])
 
@@ -121,13 +123,11 @@ def fetch(session: Session, name: str, into: Path | None) -> None:
 @array_argument
 @into_option
 @click.option("--wait", "waits", is_flag=True, help="Wait for the end of the array.")
-@click.option("--cpu", "Cores", type=FiniteNumber(), help="Another number of cores for each task.")
-@click.option("--ram", "RAMBytes", type=Size(), help="Another size of memory; a bare number is GiB.")
-@click.option("--disk", "DiskBytes", type=Size(), help="Another size of disk; a bare number is GiB.")
-@click.option("--gpu", type=GpuShorthand(), help="Another number or kind of GPUs: 2, 24GB, A100:2.")
-@click.option(
-    "--max-runtime", "MaxRuntimeSeconds", type=Seconds(), help="Another time for which a task may run."
-)
+@click.option("--cpu", "Cores", type=FiniteNumber(), help="New number of cores for each task.")
+@click.option("--ram", "RAMBytes", type=Size(), help="New size of memory; a bare number is GiB.")
+@click.option("--disk", "DiskBytes", type=Size(), help="New size of disk; a bare number is GiB.")
+@click.option("--gpu", type=GpuShorthand(), help="New number or kind of GPUs: 2, 24GB, A100:2.")
+@click.option("--max-runtime", "MaxRuntimeSeconds", type=Seconds(), help="New time limit for each task.")
 @accept_price_option
 def retry(
     session: Session,

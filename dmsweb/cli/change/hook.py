@@ -16,12 +16,14 @@ hook = create_command_group(
     "hook", help="Apply a deployment again when GitHub, GitLab or curl calls a secret address."
 )
 pull_option = click.option(
-    "--pull/--no-pull", default=None, help="Ask registries whether tags have moved; a new hook does."
+    "--pull/--no-pull",
+    default=None,
+    help="Whether each call checks registries for moved tags; on by default for a new hook.",
 )
 workflow_option = click.option(
     "--workflow",
     metavar="NAME",
-    help="Only the success of this workflow counts, and no push; '' undoes that.",
+    help="Apply only when this workflow succeeds, and not on a push; '' removes the filter.",
 )
 
 
@@ -64,7 +66,9 @@ def _create_or_renew_hook(
 
 @cli_command("show", help="Show what the hook follows, and its latest calls.", group=hook)
 @deployment_argument
-@click.option("--limit", type=click.IntRange(min=1), default=20, help="So many calls, the newest first.")
+@click.option(
+    "--limit", type=click.IntRange(min=1), default=20, help="Number of calls to show, the newest first."
+)
 def show(session: Session, deployment: str, limit: int) -> None:
     response = session.call(
         "/dms/node/deployment/update/hook/info", {"ID": resolve_deployment_name(session, deployment)}
@@ -72,7 +76,9 @@ def show(session: Session, deployment: str, limit: int) -> None:
 
     def render(out: Output) -> None:
         if not response.get("Hook"):
-            out.print_line(f"{response['Name']} has no hook; {DMS} hook new {response['ID'][:8]} creates one")
+            out.print_line(
+                f"{response['Name']} has no hook; {DMS} deployments hook new {response['ID'][:8]} creates one"
+            )
             return
         out.print_line("\n".join(_describe_hook(response)))
         rows = [_build_call_row(call) for call in response["Hook"]["Calls"][:limit]]

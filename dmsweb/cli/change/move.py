@@ -36,9 +36,9 @@ PROGRESS_S = 5.0
     "--deadline",
     "-t",
     type=Seconds(),
-    help="It goes back after so many seconds without progress; default: 600.",
+    help="Roll back after this many seconds without progress; default: 600.",
 )
-@click.option("--wait", is_flag=True, help="Wait until it is up there; exit code 1 if it goes back.")
+@click.option("--wait", is_flag=True, help="Wait until it is up there; exit code 1 if it is rolled back.")
 @click.option(
     "--timeout", type=Seconds(0), default=86_400.0, help="With --wait: seconds to wait; then exit code 3."
 )
@@ -69,7 +69,7 @@ def move(
     session.output.log("\n".join(_describe_move(route)))
     event_offset = fetch_event_count(session, key)
     route = call_with_price_confirmation(session, MOVE, request | {"ID": key}, yes=yes)
-    hint = f"{DMS} show {key[:8]} shows its progress, {DMS} cancel {key[:8]} goes back"
+    hint = f"{DMS} show {key[:8]} shows its progress, {DMS} deployments cancel {key[:8]} goes back"
     if not wait:
         session.show(route, f"{route['Name']} is being moved; {hint}")
         return

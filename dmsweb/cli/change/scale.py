@@ -16,10 +16,12 @@ from dmsweb.cli.deployment.project import resolve_deployment_name
 _COUNT = re.compile(r"([^=]+)=([0-9]{1,9})")
 
 
-@cli_command("scale", help=f"Give services other numbers of copies: {DMS} scale shop web=3 worker=0.")
+@cli_command(
+    "scale", help=f"Change the number of replicas of services: {DMS} deployments scale shop web=3 worker=0."
+)
 @click.argument(
     "words",
-    metavar="[DEPLOYMENT] SERVICE=COPIES...",
+    metavar="[DEPLOYMENT] SERVICE=REPLICAS...",
     nargs=-1,
     required=True,
     shell_complete=complete_deployment_names,
@@ -27,7 +29,7 @@ _COUNT = re.compile(r"([^=]+)=([0-9]{1,9})")
 @click.option(
     "--spread/--no-spread",
     default=None,
-    help="Whether their copies go to different machines. Default: as it is.",
+    help="Whether their replicas run on different machines. Default: unchanged.",
 )
 @change_options
 def scale(session: Session, words: tuple[str, ...], spread: bool | None, how: ChangeOptions) -> None:
@@ -49,7 +51,7 @@ def parse_replica_counts(words: tuple[str, ...]) -> dict[str, int]:
         if match is None or int(match[2]) > SERVICE_REPLICAS.most:
             wrong = f"{word[:80]!r} is wrong: " if word else ""
             raise click.UsageError(
-                f"{wrong}give SERVICE=COPIES, such as web=3, with 0 to {SERVICE_REPLICAS.most}"
+                f"{wrong}give SERVICE=REPLICAS, such as web=3, with 0 to {SERVICE_REPLICAS.most}"
             )
         if match[1] in counts:
             raise click.UsageError(f"{match[1]} has two numbers")

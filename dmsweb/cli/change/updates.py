@@ -33,7 +33,7 @@ LEAVING_S = 30.0
 AT_REST = UPDATE_ENDED | {UpdateState.PAUSED, UpdateState.HALTED}
 
 wait_option = click.option(
-    "--wait", is_flag=True, help="Wait until the version is up; exit code 1 if it goes back."
+    "--wait", is_flag=True, help="Wait until the version is up; exit code 1 if it is rolled back."
 )
 timeout_option = click.option(
     "--timeout", type=Seconds(0), default=900.0, help="With --wait: seconds to wait; then exit code 3."
@@ -77,13 +77,13 @@ def change_options(command: Callable[..., Any]) -> Callable[..., Any]:
             "-t",
             type=Seconds(),
             default=None,
-            help="It goes back after so many seconds without progress; default: 600.",
+            help="Roll back after this many seconds without progress; default: 600.",
         ),
         click.option(
             "--canary",
             type=click.IntRange(min=0),
             default=0,
-            help=f"Pause after so many copies, until {DMS} promote.",
+            help=f"Pause the rolling update after this many replicas, until {DMS} deployments promote.",
         ),
         click.option("--note", default="", help="A remark for the history."),
     ):
@@ -96,7 +96,7 @@ def print_change_plan(session: Session, plan: answers.ChangePlanResponse, option
     if not options.dry_run:
         session.output.log("\n".join(format_change_plan(plan)))
         if plan.get("SecondWriter") and not options.yes:
-            confirm("Let the copies write to one volume?", code="second_writer")
+            confirm("Let the replicas write to one volume?", code="second_writer")
         return
     session.show(plan, "\n".join(format_change_plan(plan)))
     session.exit(0 if plan["Fits"] else EXIT_FAILED)
@@ -151,7 +151,7 @@ def follow_update(session: Session, result: dict[str, Any], timeout: float, even
         update = _wait_for_update(session, key, update, timeout, event_offset)
     except KeyboardInterrupt:
         session.output.log(
-            f"the update continues: {DMS} show {short} shows it, {DMS} cancel {short} goes back"
+            f"the update continues: {DMS} show {short} shows it, {DMS} deployments cancel {short} goes back"
         )
         raise
     state = update["state"]
@@ -216,16 +216,18 @@ def _find_update(session: Session, key: str, number: int) -> answers.Update | No
 def _describe_update(update: answers.Update, short: str) -> str:
     """Return how an update stands."""
     version, reason = f"version {update['version']}", hide_inner_names(update["reason"])
-    back = f"{DMS} cancel {short} goes back"
+    back = f"{DMS} deployments cancel {short} goes back"
     match update["state"]:
         case UpdateState.DONE:
             return f"{version} is up"
         case UpdateState.PAUSED:
-            return f"{version} is paused, its canaries are up; {DMS} promote {short} goes on, {back}"
+            return (
+                f"{version} is paused, its canaries are up; {DMS} deployments promote {short} goes on, {back}"
+            )
         case UpdateState.HALTED:
             return f"{version} is paused: {reason}; apply another one, or {back}"
         case UpdateState.SUPERSEDED:
-            return f"{version} is superseded by a later one; {DMS} history {short} shows which"
+            return f"{version} is superseded by a later one; {DMS} deployments history {short} shows which"
         case UpdateState.UNDONE:
             return f"{version} has failed, back at version {update['previous']}: {reason}"
         case UpdateState.CANCELLED:

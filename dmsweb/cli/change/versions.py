@@ -32,8 +32,10 @@ from node.pages.rules.states import get_state_label
 )
 @deployment_argument
 @click.argument("versions", nargs=-1, type=click.IntRange(min=1), metavar="[VERSION [VERSION]]")
-@click.option("--limit", type=click.IntRange(1, 1000), default=20, help="So many versions, the newest first.")
-@click.option("--offset", type=click.IntRange(min=0), default=0, help="Leave out so many of the newest.")
+@click.option(
+    "--limit", type=click.IntRange(1, 1000), default=20, help="Number of versions to show, the newest first."
+)
+@click.option("--offset", type=click.IntRange(min=0), default=0, help="Number of newest versions to skip.")
 def history(session: Session, deployment: str, versions: tuple[int, ...], limit: int, offset: int) -> None:
     """Invoke /dms/node/deployment/info/history, or /dms/node/deployment/info/difference."""
     if len(versions) > 2:
@@ -72,7 +74,7 @@ def _build_version_row(entry: answers.Entry) -> list[str]:
     return [str(entry["number"]), state, format_timestamp(entry["created_at"]), entry["author_name"], note]
 
 
-@cli_command("rollback", help="Go back to an earlier version. What was written to volumes stays as it is.")
+@cli_command("rollback", help="Roll back to an earlier version. The data in volumes is not rolled back.")
 @deployment_argument
 @click.option(
     "--to",
@@ -82,9 +84,13 @@ def _build_version_row(entry: answers.Entry) -> list[str]:
     help="Default: the last version that was up before.",
 )
 @click.option(
-    "--keep-copies", is_flag=True, help="Keep the numbers of copies, and go back beyond each `scale`."
+    "--keep-copies",
+    is_flag=True,
+    help="Keep the current numbers of replicas, and skip versions that only changed those numbers.",
 )
-@click.option("--skip-tasks", is_flag=True, help="Run no completed task again, such as an older migration.")
+@click.option(
+    "--skip-tasks", is_flag=True, help="Do not run completed tasks again, such as an older migration."
+)
 @change_options
 def rollback(
     session: Session, deployment: str, to: int | None, keep_copies: bool, skip_tasks: bool, how: ChangeOptions
@@ -100,7 +106,7 @@ def rollback(
     submit_change(session, "/dms/node/deployment/update/rollback", request, plan, how)
 
 
-@cli_command("promote", help="Let an update go on beyond its canaries.")
+@cli_command("promote", help="Continue a rolling update that has paused after its canaries.")
 @deployment_argument
 @wait_option
 @timeout_option

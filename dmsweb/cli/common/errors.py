@@ -34,12 +34,12 @@ def translate_unexpected_error(error: Exception, home: Home) -> Refusal:
         return Refusal("machine_error", text, hint="check that it exists and that you have access")
     if isinstance(error, TimeoutError):
         return Refusal(
-            "timed_out", str(error) or "the command took too long", hint=f"{DMS} status shows what runs"
+            "timed_out", str(error) or "the command took too long", hint=f"{DMS} site status shows what runs"
         )
     return Refusal(
         "internal_error",
         f"the command failed unexpectedly ({type(error).__name__}: {error})",
         status=500,
-        hint="this is a fault in dms, not yours: please report it with the command that you ran",
+        hint="this is a bug in dms, not your mistake: please report it with the command that you ran",
         trace="".join(traceback.format_exception(error)),
     )

@@ -16,5 +16,5 @@ on_option = click.option(
     "--on",
     metavar="NAME",
     callback=_reject_empty_name,
-    help="Run only on this machine, or on the machines of this site, as `machines` names them.",
+    help="Run only on the named machine, or on the machines of the named site. `machines` lists the names.",
 )

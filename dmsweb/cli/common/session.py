@@ -27,6 +27,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import run_confirmed
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.server_only import require_server
+from dmsweb.cli.help.table import spell_command
 from dmsweb.client.saved_login import apply_saved_login
 from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
@@ -177,7 +178,8 @@ def add_output_option(command: click.Command) -> None:
             type=click.Choice(["json", "wide"]),
             expose_value=False,
             callback=_choose_output,
-            help="json is --json, and wide cuts no cell of a list. A few verbs have a -o of their own.",
+            help="json is the same as --json; wide does not shorten the cells of a list. "
+            "A few commands have a -o of their own.",
         )
         command.params.append(option)
 
@@ -240,6 +242,7 @@ def cli_command(
     `settings` go to click; `cls` chooses the class of the command.
     """
     command_class: type[click.Command] = settings.pop("cls", DmsCommand)
+    spelling = f"{spell_command(group.name or '')} {name}" if group else spell_command(name)
 
     def decorate(function: Callable[..., Any]) -> click.Command:
         @functools.wraps(function)
@@ -248,7 +251,7 @@ def cli_command(
             apply_global_options(session, {key: values.pop(key) for key in OPTIONS})
             session.yes |= bool(values.get("yes"))
             if local_only:
-                session.use_local_site(f"{DMS} {name}")
+                session.use_local_site(f"{DMS} {spelling}")
             elif not session.url or not session.token:
                 use_saved_login(session)
             return function(session, **values)

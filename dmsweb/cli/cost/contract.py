@@ -100,17 +100,23 @@ def _print_contract(session: Session, info: answers.ContractInfo) -> None:
     "--per", type=click.Choice(get_args(TimeUnit)), help="The time that a fee is for; default: hour."
 )
 @click.option(
-    "--period", type=click.Choice(get_args(PaymentPeriod)), help="A payment is due so often; default: month."
+    "--period", type=click.Choice(get_args(PaymentPeriod)), help="The billing period; default: month."
 )
-@click.option("--periods", type=click.IntRange(1), help="A payment is due after so many periods; default: 1.")
-@click.option("--cores", default="", help="The most cores at once.")
-@click.option("--memory", default="", metavar="SIZE", help="The most memory at once, such as 64GiB.")
-@click.option("--disk", default="", metavar="SIZE", help="The most disk at once.")
-@click.option("--gpus", type=click.IntRange(0), help="The most GPUs at once.")
+@click.option(
+    "--periods", type=click.IntRange(1), help="A payment is due after this many periods; default: 1."
+)
+@click.option("--cores", default="", help="Maximum number of cores at once.")
+@click.option("--memory", default="", metavar="SIZE", help="Maximum memory at once, such as 64GiB.")
+@click.option("--disk", default="", metavar="SIZE", help="Maximum disk space at once.")
+@click.option("--gpus", type=click.IntRange(0), help="Maximum number of GPUs at once.")
 @click.option("--start", metavar="TIME", help="A time, or a span from now; default: when both have signed.")
 @click.option("--end", metavar="TIME", help="A time such as 2027-01-01, or a span from now such as 90d.")
 @click.option(
-    "--notice", type=Seconds(0), default="7d", show_default=True, help="It goes on so long after a notice."
+    "--notice",
+    type=Seconds(0),
+    default="7d",
+    show_default=True,
+    help="The notice period: how long the contract continues after it is terminated.",
 )
 @click.option("--no-notice", is_flag=True, help="Nobody can end it early.")
 @click.option(
@@ -119,7 +125,7 @@ def _print_contract(session: Session, info: answers.ContractInfo) -> None:
 @click.option(
     "--file",
     type=TEXT_FILE,
-    help="Take all terms from this JSON, in the original's form.",
+    help="Take all terms from this JSON, in the format of NuNet DMS.",
 )
 def new(session: Session, file: str | None, **options: Any) -> None:
     if file is None:

@@ -55,7 +55,7 @@ def _format_state(name: str) -> str:
 @cli_command(
     "month",
     help="Show the hours and the money of a month, such as 2026-03, by default of this one. "
-    "Who is no operator sees their own spending and that of their teams.",
+    "Unless you are an operator, you see only your own spending and that of your teams.",
     group=statement,
 )
 @click.argument("month", default="")
@@ -65,7 +65,7 @@ def _format_state(name: str) -> str:
     type=click.Choice([grouping.value for grouping in LinesBy]),
     default=LinesBy.PERSON.value,
     show_default=True,
-    help="Show a line for each of these.",
+    help="Group the lines by this.",
 )
 @csv_option
 def month_(session: Session, month: str, site: str, by: str, as_csv: bool) -> None:
@@ -123,7 +123,7 @@ def listing(info: answers.StatementInfo) -> Cells:
 
 @cli_command("show", help="Show a statement with its lines.", group=statement)
 @click.argument("key", metavar="ID")
-@click.option("--signed", is_flag=True, help="Print the signed file, which `verify` checks.")
+@click.option("--signed", is_flag=True, help="Print the signed file, which `costs verify` checks.")
 @csv_option
 def show(session: Session, key: str, signed: bool, as_csv: bool) -> None:
     response = session.call("/dms/node/cost/statement/info", {"ID": key})
@@ -192,7 +192,7 @@ def verify(session: Session, file: str) -> None:
             if isinstance(error, gojson.InvalidJsonError)
             else describe_first_error(error, "the file")[:300]
         )
-        hint = f"{DMS} statement show ID --signed prints one"
+        hint = f"{DMS} costs show ID --signed prints one"
         raise Refusal("invalid_statement", f"{file} is no statement: {reason}", hint=hint) from None
     signed_statement.verify()
     if not signed_statement.is_fully_signed:
@@ -219,7 +219,7 @@ def verify(session: Session, file: str) -> None:
 @click.argument("site")
 @call_and_print("/dms/node/cost/statement/close", Site="site")
 def close(answer: answers.StatementInfo) -> str:
-    return f"statement {answer['ID'][:8]} is being signed; {DMS} statement show {answer['ID'][:8]} shows it"
+    return f"statement {answer['ID'][:8]} is being signed; {DMS} costs show {answer['ID'][:8]} shows it"
 
 
 @cli_command(

@@ -45,7 +45,7 @@ grace_option = click.option(
     "--grace",
     "-t",
     type=Seconds(0),
-    help="Seconds until the containers are killed. On other sites, the time of the file counts.",
+    help="Seconds until the containers are killed. On other sites, the grace period in the deployment's file applies.",
 )
 
 
@@ -65,7 +65,8 @@ def shutdown(session: Session, deployment: str, wait: bool, timeout: float) -> N
 
 @cli_command(
     "cancel",
-    help="End a deployment in any phase, whether it waits, starts or runs. During an update, go back instead.",
+    help="End a deployment in any phase, whether it waits, starts or runs. "
+    "During an update, roll the update back instead.",
 )
 @click.argument("deployment", shell_complete=complete_deployment_names)
 @_wait_option
@@ -153,7 +154,7 @@ def _describe_stop_outcome(response: answers.DeploymentStatusResponse) -> str:
 @cli_command(
     "delete",
     help="Delete a deployment that has ended, with its logs, tokens and containers. Volumes with a name keep their "
-    "data, unless you give --volumes. Unnamed ones go with the last deployment of this name.",
+    "data, unless you give --volumes. Unnamed volumes are deleted with the last deployment of this name.",
 )
 @deployment_argument
 @click.option("--stop", "stops", is_flag=True, help="Stop it first, if it has not ended.")
@@ -208,7 +209,7 @@ def rm(session: Session, deployments: tuple[str, ...], force: bool, timeout: flo
         except Refusal as refusal:
             problem = refusal.to_problem()
             if refusal.code == NOT_ENDED:
-                problem["hint"] = f"{DMS} rm -f {shlex.quote(key)} stops it first"
+                problem["hint"] = f"{DMS} delete --stop {shlex.quote(key)} stops it first"
             refused.append(problem)
             session.output.print_problem(problem)
     session.show({"Deleted": deleted, "Refused": refused}, lambda out: None)
@@ -275,7 +276,7 @@ def _print_deleted_volumes(
 @cli_command(
     "prune",
     help="Delete all your ended deployments (--all), or those that ended before a time (--before). "
-    "Unnamed volumes go with the last deployment of their name.",
+    "Unnamed volumes are deleted with the last deployment of their name.",
 )
 @click.option(
     "--before",
@@ -300,7 +301,8 @@ def prune(out: Output, answer: answers.PruneResponse, dry_run: bool) -> None:
 
 @cli_command(
     "restart",
-    help="Restart all services of a deployment in the order of depends_on, or some. Ended ones start again.",
+    help="Restart all or some services of a deployment, in the order of depends_on. "
+    "Services that have ended start again.",
 )
 @deployment_services_argument
 @click.option("--wait", is_flag=True, help="Wait until all its services are up, or it has ended.")

@@ -42,7 +42,7 @@ from dmsweb.client.submission import DeploymentOptions
     "-t",
     type=Seconds(),
     default=None,
-    help="Seconds within which it must run, else it fails; default: 600.",
+    help="Fail if it has not started after this many seconds; default: 600.",
 )
 @click.option(
     "--max-runtime", type=Seconds(0), default=None, help="Seconds for which it may run; then it is shut down."
@@ -51,19 +51,19 @@ from dmsweb.client.submission import DeploymentOptions
     "--team",
     default=None,
     metavar="ORG/TEAM",
-    help="Team whose members see the deployment, too. With --replace, '' takes a schedule from its team.",
+    help="Team whose members see the deployment, too. With --replace, '' removes a schedule from its team.",
 )
-@click.option("--queue", is_flag=True, help="If no node has room now, wait for free resources.")
+@click.option("--queue", is_flag=True, help="If no node has enough free capacity now, wait in the queue.")
 @click.option(
     "--queue-for",
     type=Seconds(0),
     default=None,
-    help="Like --queue, for at most so many seconds; default: one day.",
+    help="Like --queue, but wait at most this many seconds; default: one day.",
 )
 @click.option(
     "--replace",
     is_flag=True,
-    help="Take the place and the volumes of your deployments of the same name. They run until this one is prepared.",
+    help="Replace your deployments of the same name, and keep their volumes. They run until the new one is prepared.",
 )
 @click.option("--strict", is_flag=True, help="Refuse an ensemble that has warnings.")
 @click.option(

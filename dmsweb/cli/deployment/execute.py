@@ -38,8 +38,9 @@ class ExecCommand(PassthroughCommand):
 
 @cli_command(
     "exec",
-    help=f"Run a command inside a running allocation: {DMS} exec web ls /. Without a command, start a shell. A second "
-    "word that names an allocation means that one; -- before the command settles it.",
+    help=f"Run a command inside a running allocation: {DMS} exec web ls /. Without a command, start a shell. "
+    "If the second word is the name of an allocation, it selects that allocation; "
+    "write -- before the command to avoid this.",
     cls=ExecCommand,
 )
 @deployment_argument

@@ -58,7 +58,7 @@ def listing(session: Session, node: str, search: str) -> None:
         ]
         if not rows:
             out.print_line(
-                f"no images; the site pulls them for deployments, or in advance: {DMS} image pull NAME"
+                f"no images; the site pulls them for deployments, or in advance: {DMS} machines image pull NAME"
             )
             return
         out.print_listing(
@@ -78,7 +78,7 @@ def listing(session: Session, node: str, search: str) -> None:
 def pull(session: Session, name: str, node: str, detach: bool) -> None:
     """Invoke /dms/node/image/pull, then read the progress with /dms/node/image/list."""
     response = session.call("/dms/node/image/pull", build_node_request(node, {"Name": name}))
-    text = f"{response['Name']} is being pulled on {response['Node']}; {DMS} image list shows the progress"
+    text = f"{response['Name']} is being pulled on {response['Node']}; {DMS} machines image list shows the progress"
     if not detach:
         _wait_for_pull(session, response)
         text = f"{response['Name']} is on {response['Node']}"
@@ -111,4 +111,4 @@ def _wait_for_pull(session: Session, response: answers.ImagePullResponse) -> Non
 @click.option("--node", default="", metavar="NAME", help="Node of the image, if several nodes have it.")
 @call_and_print("/dms/node/image/delete", Name="name", Node="node")
 def delete(answer: answers.ImageDeleteResponse) -> str:
-    return f"{answer['Name']} on {answer['Node']} is deleted; its room will be free in a moment"
+    return f"{answer['Name']} on {answer['Node']} is deleted; its space will be free in a moment"

@@ -34,7 +34,7 @@ def explain_local_image(
         problem = f"but {allocation['node']} cannot pull it ({describe_cause(allocation['reason'])})"
         push = "push it to a registry that this machine reaches"
         if allocation["reason"] == Cause.IMAGE_UNAUTHORIZED:
-            push = f"push it to a registry (a private one needs {DMS} registry login)"
+            push = f"push it to a registry (a private one needs {DMS} secrets registry login)"
         holders = _list_machines_with_image(session, image)
         if holders and allocation["node"] not in holders:
             return f"the image {image} is on {holders[0]}, {problem}: add --on {shlex.quote(holders[0])}, or {push}"

@@ -71,7 +71,7 @@ def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool
             )
         if len(rows) < page["total"]:
             out.print_line(
-                f"{len(rows)} of {page['total']}; {DMS} get deployments --offset {len(rows)} goes on"
+                f"{len(rows)} of {page['total']}; {DMS} deployments get deployments --offset {len(rows)} goes on"
             )
         if arrays:
             if rows:
@@ -112,7 +112,13 @@ def _fetch_schedules(session: Session) -> list[answers.ScheduleEntry]:
 
 
 @cli_command("ls", help="List the newest deployments, also those that have ended.")
-@click.option("--all", "-a", is_flag=True, expose_value=False, help="Has no effect; Compose has it.")
+@click.option(
+    "--all",
+    "-a",
+    is_flag=True,
+    expose_value=False,
+    help="Has no effect; accepted for compatibility with Compose.",
+)
 @quiet_option
 def ls(session: Session, quiet: bool) -> None:
     """Print the list."""

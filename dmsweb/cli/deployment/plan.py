@@ -133,7 +133,9 @@ def _print_next_step(session: Session, deployment: str) -> None:
         response = session.call("/dms/node/deployment/status", {"ID": deployment, "IncludePlan": True})
     except Refusal as refusal:
         if refusal.code == "not_found" and os.path.isfile(deployment):  # noqa: PTH113  # Path raises for long names
-            raise click.UsageError(f"for a file, write {DMS} plan -f {shlex.quote(deployment)}") from None
+            raise click.UsageError(
+                f"for a file, write {DMS} deployments plan -f {shlex.quote(deployment)}"
+            ) from None
         raise
 
     def render(out: Output) -> None:

@@ -95,7 +95,7 @@ def print_inherited_publications(
 
 def _format_publication(key: str, publication: answers.PublicPort) -> str:
     return (
-        f"public: {publication['words']}; {DMS} publish {key[:8]} "
+        f"public: {publication['words']}; {DMS} deployments publish {key[:8]} "
         f"{publication['allocation']} {publication['port']} --to login ends that"
     )
 
@@ -150,7 +150,9 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             course = get_state_label(update["state"])
             out.print_line(f"update from version {update['previous']} to {update['version']}: {course}")
         elif document.get("version", 1) > 1:
-            out.print_line(f"version {document['version']}; {DMS} history {document['id'][:8]} lists all")
+            out.print_line(
+                f"version {document['version']}; {DMS} deployments history {document['id'][:8]} lists all"
+            )
         if document.get("unreached"):
             out.print_line(f"asked to stop, {', '.join(document['unreached'])} not reached yet")
         if succession := document.get("succession"):

@@ -109,7 +109,7 @@ class ExecClient:
         raise Refusal(
             "connection_lost",
             "the connection was lost before the command ended",
-            hint=f"{DMS} status shows whether the site runs",
+            hint=f"{DMS} site status shows whether the site runs",
         )
 
     def _handle_control_message(self, document: dict[str, Any]) -> None:

@@ -168,11 +168,13 @@ def delete(session: Session, name: str, node: str, owner: str, number: int | Non
 
 @cli_command(
     "assign",
-    help="Say whose volume on another site this is, if several people used it or its owner is unknown.",
+    help="Assign a volume on another site to a person, if several people used it or its owner is unknown.",
     group=volume,
 )
 @click.argument("name")
-@click.option("--to", required=True, metavar="PERSON", help="This person gets it; the others begin anew.")
+@click.option(
+    "--to", required=True, metavar="PERSON", help="The new owner; the others start with an empty volume."
+)
 @click.option("--node", default="", metavar="NAME", help="Node of the volume.")
 @click.option("--as", "new_name", default="", metavar="NAME", help="Its name from now on.")
 @_ID_OPTION
@@ -197,7 +199,7 @@ def assign(session: Session, name: str, to: str, node: str, new_name: str, numbe
 @click.option("--as", "new_name", default="", metavar="NAME", help="The name of the copy.")
 @click.option("--replace", is_flag=True, help="The finished copy replaces a volume of its name there.")
 @click.option(
-    "--wait", is_flag=True, help="Show the progress until the copy is whole. Ctrl-C leaves it going."
+    "--wait", is_flag=True, help="Show the progress until the copy is complete. Ctrl-C ends only the waiting."
 )
 def copy(
     session: Session,
@@ -224,7 +226,7 @@ def copy(
         more = (
             f"{format_mebibytes(item['SentBytes'])} sent"
             if wait
-            else f"{DMS} volume copies shows copy {item['ID']}"
+            else f"{DMS} volumes copies shows copy {item['ID']}"
         )
         out.print_line(f"{what} on {item['Node']}; {more}")
         if item["LeftOut"]:
@@ -270,7 +272,9 @@ def wait_for_volume_copy(session: Session, volume_copy: answers.CopyItem) -> ans
     group=volume,
 )
 @call_and_print_table(
-    "/dms/node/volume/copy/list", "Copies", empty=f"no copies; begin one: {DMS} volume copy NAME --to MACHINE"
+    "/dms/node/volume/copy/list",
+    "Copies",
+    empty=f"no copies; begin one: {DMS} volumes copy NAME --to MACHINE",
 )
 def copies(item: answers.CopyItem) -> Cells:
     gone = "(a backup)" if item.get("Restores") else "(deleted)"

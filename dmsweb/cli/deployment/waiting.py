@@ -208,7 +208,7 @@ def print_result_hints(session: Session, document: answers.DeploymentDetail) -> 
         name = key.rpartition(".")[2]
         for place in filter(None, event["data"]["places"]):
             source = shlex.quote(f"{document['id'][:8]}/{name}:{place}")
-            session.output.log(f"results: {DMS} cp {source} .")
+            session.output.log(f"results: {DMS} deployments cp {source} .")
         for text in event["data"]["left_out"]:
             session.output.log(f"results of {name}: {text}")
         complete &= not list_lost_results(event["data"]["left_out"])

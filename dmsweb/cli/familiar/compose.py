@@ -44,7 +44,9 @@ from dmsweb.cli.run.docker_syntax import RunCommand
 
 
 @click.group(
-    "compose", cls=DmsGroup, help="Run the compose project of this folder with the verbs of Compose."
+    "compose",
+    cls=DmsGroup,
+    help="Run the compose project of this folder with the commands of Docker Compose.",
 )
 @click.option("--file", "-f", "files", multiple=True, help="Compose file; default: that of this folder.")
 @click.option("--project-name", "-p", "name", default="", help="Name of the deployment, and of its volumes.")

@@ -65,9 +65,9 @@ class DeployedProject:
             return
         renamed = self._prefix + former[0].removeprefix(self._outline.name)
         self._session.output.log(
-            f"{self._project.name} begins with empty volumes. Before release 0.4, -p did not name them, and it used "
-            f"{', '.join(former)}. To go on with that data, first copy each: "
-            f"{DMS} volume copy {former[0]} --as {renamed}"
+            f"{self._project.name} begins with empty volumes. "
+            f"Before release 0.4, -p did not name them, and it used {', '.join(former)}. "
+            f"To go on with that data, first copy each: {DMS} volumes copy {former[0]} --as {renamed}"
         )
         if not yes:
             confirm("Begin with empty volumes?", code="former_volumes")

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 
 from capabilities.rules.product import DMS
+from dmsweb.cli.help.table import spell_command
 
 # The verbs that have another name here.
 COMMAND_SYNONYMS = {
@@ -15,25 +16,27 @@ COMMAND_SYNONYMS = {
     **dict.fromkeys(("list", "port", "container"), "ps"),
     "attach": "exec",
     "describe": "show",
-    "events": "get events",
+    "events": "deployments get events",
     "info": "status",
     "kill": "stop",
     "port-forward": "forward",
     "remove": "delete",
-    "rmi": "image delete",
+    "rmi": "machines image delete",
     "rollout": "rollback",
     "settings": "site",
 }
 
 _BUILD = f"the site builds the image of a service that has `build: .` in compose.yaml: {DMS} compose up -d"
-_PUSH = f"push images with docker; {DMS} registry login lets deployments pull them from a private registry"
+_PUSH = f"push images with docker; {DMS} secrets registry login lets deployments pull them from a private registry"
 _NETWORK = (
     f"the services of a deployment share a network; list them in compose.yaml, then {DMS} compose up -d"
 )
 _WATCH = f"files are not watched; {DMS} compose up -d builds and replaces what has changed"
 _IN_A_FILE = f"write that in compose.yaml, then {DMS} compose up -d"
-_LAYERS = f"{DMS} images lists the images with their sizes; docker on their machine shows their layers"
-_REGISTRY = f"{DMS} login is for sites; {DMS} registry login logs in at a registry of images"
+_LAYERS = (
+    f"{DMS} machines image list lists the images with their sizes; docker on their machine shows their layers"
+)
+_REGISTRY = f"{DMS} login is for sites; {DMS} secrets registry login logs in at a registry of images"
 
 # The keys are a command without `dms`, with the verb or the option that it lacks.
 ALTERNATIVE_HINTS = {
@@ -44,12 +47,12 @@ ALTERNATIVE_HINTS = {
     **dict.fromkeys(("run --restart", "run --label", "run --hostname", "run --platform"), _IN_A_FILE),
     **dict.fromkeys(("login -u", "login --username", "login --password-stdin"), _REGISTRY),
     **dict.fromkeys(("history", "image history"), _LAYERS),
-    "search": f"{DMS} images lists the images here; search a registry on its own pages",
-    "system": f"{DMS} prune --all deletes what has ended, and {DMS} resources shows what is used",
-    "volume prune": f"{DMS} volume list lists the volumes, and {DMS} volume delete NAME deletes one",
-    "image prune": f"{DMS} images lists the images, and {DMS} image delete NAME deletes one",
+    "search": f"{DMS} machines image list lists the images here; search a registry on its own pages",
+    "system": f"{DMS} deployments prune --all deletes what has ended, and {DMS} machines resources shows what is used",
+    "volume prune": f"{DMS} volumes list lists the volumes, and {DMS} volumes delete NAME deletes one",
+    "image prune": f"{DMS} machines image list lists the images, and {DMS} machines image delete NAME deletes one",
     "compose kill -s": f"send it from inside: {DMS} compose exec SERVICE kill -HUP 1",
-    "compose --dry-run": f"write it after the verb: {DMS} compose up --dry-run",
+    "compose --dry-run": f"write it after the command: {DMS} compose up --dry-run",
     "compose pull": f"{DMS} apply --pull replaces the services whose image has changed",
     "run --mount": f"{DMS} run -v NAME:/path mounts a volume, and {DMS} run --upload DIR brings a folder",
     "run --gpus": f"give their number, size or model: {DMS} run --gpu 1",
@@ -60,9 +63,12 @@ ALTERNATIVE_HINTS = {
 
 def describe_unknown_command(group: str, word: str, commands: Iterable[str]) -> str:
     """Return the message for a verb that a group lacks. `group` is empty for the command line itself."""
-    message = f"no verb {word!r}" + (f" in {group}" if group else "")
+    message = f"no command {word!r}" + (f" in {group}" if group else "")
     if instead := ALTERNATIVE_HINTS.get(f"{group} {word}".strip()):
         return f"{message}; {instead}"
     synonym = None if group else COMMAND_SYNONYMS.get(word)
     close = [synonym] if synonym else get_close_matches(word, list(commands), n=1)
-    return f"{message}; did you mean {close[0]}?" if close else message
+    if not close:
+        return message
+    suggestion = close[0] if group else spell_command(close[0])
+    return f"{message}; did you mean {suggestion}?"

@@ -78,7 +78,7 @@ def port(session: Session, service: str, private: int, protocol: str) -> None:
             None,
         )
     ) is None:
-        hint = f"{DMS} forward {name} {service} {private} reaches it without one"
+        hint = f"{DMS} deployments forward {name} {service} {private} reaches it without one"
         raise Refusal(
             "no_port", f"{service} has no public port for {private}/{protocol}", status=404, hint=hint
         )

@@ -33,9 +33,15 @@ WAIT_S = 900.0
 )
 @click.argument("services", nargs=-1)
 @click.option("--detach", "-d", "--wait", "detach", is_flag=True, help="Return when it is up.")
-@click.option("--no-deps", is_flag=True, help="Leave alone what the SERVICES depend on.")
-@click.option("--force-recreate", is_flag=True, help="Replace the containers, although nothing differs.")
-@click.option("--scale", "scales", multiple=True, metavar="SERVICE=COPIES", help="Run so many copies.")
+@click.option("--no-deps", is_flag=True, help="Do not change the services that SERVICES depend on.")
+@click.option("--force-recreate", is_flag=True, help="Replace the containers even if nothing has changed.")
+@click.option(
+    "--scale",
+    "scales",
+    multiple=True,
+    metavar="SERVICE=REPLICAS",
+    help="Run this many replicas of a service.",
+)
 @click.option(
     "--pull",
     type=click.Choice(["always", "missing", "policy"]),
@@ -48,7 +54,10 @@ WAIT_S = 900.0
     help="Stop all when this service ends, and exit with its code.",
 )
 @click.option(
-    "--abort-on-container-exit", "aborts", is_flag=True, help="The same for the first service that ends."
+    "--abort-on-container-exit",
+    "aborts",
+    is_flag=True,
+    help="Stop all when the first service ends, and exit with its code.",
 )
 @click.option("--dry-run", is_flag=True, help="Only show what would change.")
 @click.option(

@@ -88,13 +88,13 @@ def version(session: Session) -> None:
 @click.option(
     "--all", "everything", is_flag=True, help="List all commands, and the options that each of them has."
 )
-@click.argument("words", nargs=-1, metavar="[VERB]...")
+@click.argument("words", nargs=-1, metavar="[COMMAND]...")
 def help_(session: Session, words: tuple[str, ...], everything: bool) -> None:
     """Print what `VERB --help` prints."""
     ctx = click.get_current_context().find_root()
     for word in words:
         if not isinstance(ctx.command, click.Group):
-            raise click.UsageError(f"`{ctx.command_path}` has no verb {word!r}", ctx)
+            raise click.UsageError(f"`{ctx.command_path}` has no command {word!r}", ctx)
         name, command, _ = ctx.command.resolve_command(ctx, [word])
         assert command is not None
         ctx = click.Context(command, parent=ctx, info_name=name)

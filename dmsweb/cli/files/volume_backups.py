@@ -33,12 +33,12 @@ MAX_LISTED: Final = 1_000
 
 @cli_command("backup", help="Back a volume up now, or leave it out of the site's backups.", group=volume)
 @volume_selector_options
-@click.option("--wait", is_flag=True, help="Wait until it is saved. Ctrl-C leaves it going.")
+@click.option("--wait", is_flag=True, help="Wait until it is saved. Ctrl-C ends only the waiting.")
 @click.option(
     "--leave-out/--take-in",
     "left_out",
     default=None,
-    help="Save nothing now; only say whether the site's backups have this volume.",
+    help="Exclude the volume from the site's backups, or include it again. Saves nothing now.",
 )
 def backup(
     session: Session, name: str, node: str, owner: str, number: int | None, wait: bool, left_out: bool | None
@@ -54,7 +54,7 @@ def backup(
         text = _describe_backup(state)
     else:
         state = session.call(SAVE, payload)
-        text = f"{name} is being saved; {DMS} volume backups {name} lists it then"
+        text = f"{name} is being saved; {DMS} volumes backups {name} lists it then"
     session.show(state, text)
 
 
@@ -110,7 +110,7 @@ def backups(session: Session, name: str, files: int | None, path: str) -> None:
     else:
         response = session.call(LIST, {"Name": name, "Limit": MAX_LISTED})
         head = ["backup", "volume", "node", "owner", "made", "size", "why"]
-        nothing = f"no backups; make one: {DMS} volume backup {name or 'NAME'}"
+        nothing = f"no backups; make one: {DMS} volumes backup {name or 'NAME'}"
         rows = [
             [
                 *(
@@ -138,23 +138,31 @@ def backups(session: Session, name: str, files: int | None, path: str) -> None:
     session.show(response, render)
 
 
-@cli_command("restore", help="Restore a volume or one file from a backup, whole or not at all.", group=volume)
+@cli_command(
+    "restore", help="Restore a volume or one file from a backup, completely or not at all.", group=volume
+)
 @click.argument("name")
 @click.option(
     "--backup", "number", type=click.IntRange(1), help="Its number in the list; default: the newest."
 )
-@click.option("--as", "As", default="", metavar="NAME", help="The volume that gets it; default: its own.")
+@click.option(
+    "--as", "As", default="", metavar="NAME", help="The volume to restore into; default: the original volume."
+)
 @click.option(
     "--to", "To", default="", metavar="MACHINE", help="A node or another site; default: that of the volume."
 )
 @click.option(
     "--file", "File", default="", metavar="PATH", help="Only this file; the path begins at the volume."
 )
-@click.option("--file-as", "FileAs", default="", metavar="PATH", help="The path that this file gets.")
+@click.option("--file-as", "FileAs", default="", metavar="PATH", help="Restore the file under this path.")
 @click.option(
     "--replace", is_flag=True, help="Replace the volume or the file; refused while something writes to it."
 )
-@click.option("--wait", is_flag=True, help="Show the progress until it is whole. Ctrl-C leaves it going.")
+@click.option(
+    "--wait",
+    is_flag=True,
+    help="Show the progress until the restore is complete. Ctrl-C ends only the waiting.",
+)
 def restore(session: Session, name: str, number: int | None, replace: bool, wait: bool, **where: str) -> None:
     """Invoke /dms/node/volume/restore, then read the progress with /dms/node/volume/copy/list."""
     chosen = _select_backup(session.call(LIST, {"Name": name, "Limit": MAX_LISTED})["Backups"], name, number)
@@ -175,7 +183,7 @@ def restore(session: Session, name: str, number: int | None, replace: bool, wait
         f"{what} is {'' if wait else 'being '}restored from backup "
         f"{chosen['ID']} of {format_timestamp(chosen['CreatedAt'])}"
     )
-    more = "" if wait else f"; {DMS} volume copies shows copy {volume_copy['ID']}"
+    more = "" if wait else f"; {DMS} volumes copies shows copy {volume_copy['ID']}"
     lacks = f"\nleft out: {volume_copy['LeftOut']}" if volume_copy["LeftOut"] else ""
     session.show(volume_copy, text + more + lacks)
 
@@ -184,7 +192,7 @@ def _select_backup(
     candidates: list[answers.VolumeBackupItem], name: str, number: int | None
 ) -> answers.VolumeBackupItem:
     """Return the backup with this number, or the newest one if all are of one volume."""
-    hint = f"{DMS} volume backups {name} lists them, and --backup NUMBER chooses one"
+    hint = f"{DMS} volumes backups {name} lists them, and --backup NUMBER chooses one"
     matches = [candidate for candidate in candidates if number in (None, candidate["ID"])]
     if not matches:
         raise Refusal(

@@ -181,17 +181,17 @@ FEATURED_COMMANDS: Final = {
         "logs": "Print the logs.",
         "open": "Open a service in the browser.",
         "exec": "Run a command or a shell inside a service.",
-        "ssh": "Log in to a service; ssh-config lets scp and editors in.",
+        "ssh": "Log in to a service with SSH.",
         "stop": "Stop a deployment. Its data stays.",
         "start": "Start it again.",
         "delete": "Delete it; --stop stops it first.",
-        "compose": "Use the verbs of Docker Compose: up, down, ps, ...",
+        "compose": "Use the commands of Docker Compose: up, down, ps, ...",
     },
     "Get machines": {
         "machines": "List your own and lent machines; pool with another site.",
         "up": "Start a site on this machine.",
         "login": "Use a site on another machine.",
-        "doctor": "Check this machine, and say how to mend what it lacks.",
+        "doctor": "Check this machine, and show how to fix its problems.",
     },
 }
 SIDEBAR: Final = "deployments schedules volumes secrets lending costs usage people activity site"
@@ -208,3 +208,22 @@ ALIASES: Final = {
     "pull": "machines image pull",
     **{noun.own: name for name, noun in NOUNS.items() if noun.own},
 }
+_TAUGHT_SPELLINGS: Final = {
+    **{command: f"{name} {command}" for name, noun in NOUNS.items() for command in noun.verbs.split()},
+    **ALIASES,
+}
+
+
+def spell_command(name: str) -> str:
+    """Return a top-level command as the help teaches it: `machines onboard` for `onboard`."""
+    return _TAUGHT_SPELLINGS.get(name, name)
+
+
+def strip_noun(words: list[str]) -> list[str]:
+    """Return a command line with its name in `COMMANDS`: `onboard` for `machines onboard`, `user` for `people`."""
+    name, *rest = words
+    if (noun := NOUNS.get(name)) is None:
+        return words
+    if rest and rest[0] in noun.verbs.split():
+        return rest
+    return [noun.own or name, *rest]

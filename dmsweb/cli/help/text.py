@@ -134,7 +134,7 @@ def _write_first_screen(formatter: click.HelpFormatter) -> None:
     for title, texts in FEATURED_COMMANDS.items():
         with formatter.section(title):
             formatter.write_dl([(name.ljust(8), text) for name, text in texts.items()])
-    with formatter.section("Each of these lists what it has, and has verbs of its own"):
+    with formatter.section("Each of these shows an overview, and has commands of its own"):
         formatter.write(f"  {SIDEBAR}\n")
     formatter.write_paragraph()
     formatter.write_text("dms COMMAND -h explains one command, and dms help --all lists all.")
@@ -150,7 +150,7 @@ def group_commands_by_chapter(root: click.Context) -> dict[str, list[click.Conte
 
     featured = [name for texts in FEATURED_COMMANDS.values() for name in texts] + SIDEBAR.split()
     by_title = {
-        "Everyday verbs": build_contexts(
+        "Everyday commands": build_contexts(
             " ".join([*(name for name in featured if name not in NOUNS), "help"])
         )
     }
@@ -177,6 +177,6 @@ def format_full_help(root: click.Context) -> str:
     click.Command.format_options(root.command, root, formatter)
     formatter.write_paragraph()
     formatter.write_text(
-        "A verb whose name says enough also works without its noun: dms rollback, dms onboard."
+        "Most commands with a unique name, such as rollback and onboard, also work without their noun."
     )
     return formatter.getvalue().rstrip()

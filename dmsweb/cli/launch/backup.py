@@ -73,8 +73,8 @@ def backup(session: Session, file: str, logs: bool, results: bool, overwrite: bo
 
 @cli_command(
     "restore",
-    help="Put a site into an empty home: from FILE (- for standard input), or with its volumes from the ADDRESS of its "
-    "backups. S3 takes AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from the environment.",
+    help="Restore a site into an empty home: from FILE (- for standard input), or with its volumes from the "
+    "ADDRESS of its backups. S3 takes AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from the environment.",
     local_only=True,
 )
 @click.argument("file", metavar="FILE|ADDRESS")

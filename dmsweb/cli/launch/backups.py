@@ -17,6 +17,7 @@ from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import TEXT_FILE, read_text
 from dmsweb.client import answers
+from node.backup.rules.run_kinds import format_run_kind
 
 STATUS: Final = "/dms/backup/status"
 POLL_S: Final = 0.5
@@ -24,7 +25,8 @@ SET_TIMEOUT_S: Final = 120.0
 KEEP: Final = click.IntRange(0, 1000)
 
 backups = create_command_group(
-    "backups", help="Back up the site and its volumes on a schedule, and prove the backups."
+    "backups",
+    help="Back up the site and its volumes on a schedule, and test that the backups can be restored.",
 )
 detach_option = click.option("--detach", "-d", is_flag=True, help="Do not wait for its end.")
 
@@ -79,7 +81,7 @@ def prompt_for_secret(label: str) -> str:
 @click.option(
     "--schedule", metavar="WHEN", help='"0 3 * * *" at first, or "every 6h"; "" is only on request.'
 )
-@click.option("--time-zone", metavar="ZONE", help="The schedule's time zone; UTC at first.")
+@click.option("--time-zone", metavar="ZONE", help="The schedule's time zone; initially UTC.")
 @click.option("--keep-daily", type=KEEP, metavar="N", help="Keep the last backup of N days; 7 at first.")
 @click.option("--keep-weekly", type=KEEP, metavar="N", help="Keep the last backup of N weeks; 4 at first.")
 @click.option("--keep-monthly", type=KEEP, metavar="N", help="Keep the last backup of N months; 6 at first.")
@@ -101,27 +103,27 @@ def set_(session: Session, address: str, **options: Any) -> None:
             out.print_line(
                 "keep it on another machine, with the address and its credentials: no restore works without it"
             )
-            out.print_line(f"if this machine is lost: {DMS} restore {response['Settings']['Address']}")
+            out.print_line(f"if this machine is lost: {DMS} site restore {response['Settings']['Address']}")
         if not response.get("SavedAt"):
-            out.print_line(f"make the first backup: {DMS} backups now")
+            out.print_line(f"make the first backup: {DMS} site backups now")
 
     session.show(response, render)
 
 
-@cli_command("status", group=backups, help="Show the settings, and the newest backups and proofs.")
+@cli_command("status", group=backups, help="Show the settings, and the newest backups and restore tests.")
 def status(session: Session) -> None:
     """Invoke /dms/backup/status."""
     response = session.call(STATUS)
 
     def render(out: Output) -> None:
         if "Settings" not in response:
-            out.print_line(f"{response['Trouble']}: {DMS} backups set ADDRESS")
+            out.print_line(f"{response['Trouble']}: {DMS} site backups set ADDRESS")
             return
         _print_settings(out, response["Settings"])
         if response["Runs"]:
             rows = [
                 [
-                    backup_run["Kind"],
+                    format_run_kind(backup_run["Kind"]),
                     backup_run["State"],
                     format_utc_minute(backup_run["CreatedAt"]),
                     backup_run["Summary"],
@@ -133,7 +135,7 @@ def status(session: Session) -> None:
             out.print_line(response["Trouble"])
         for run in filter(None, (response.get("LastBackup"), response.get("LastProof"))):
             for error in run["Faults"]:
-                out.print_line(f"  {run['Kind']}: {error}")
+                out.print_line(f"  {format_run_kind(run['Kind'])}: {error}")
 
     session.show(response, render)
 
@@ -144,7 +146,11 @@ def now(session: Session, detach: bool) -> None:
     _follow_backup_run(session, session.call("/dms/backup/start"), detach)
 
 
-@cli_command("prove", group=backups, help="Restore backups into a scratch place, and compare them.")
+@cli_command(
+    "prove",
+    group=backups,
+    help="Run a restore test of the backups. It restores them into a temporary folder, and compares them.",
+)
 @detach_option
 def prove(session: Session, detach: bool) -> None:
     _follow_backup_run(session, session.call("/dms/backup/prove"), detach)
@@ -205,7 +211,7 @@ def _follow_backup_run(session: Session, run: answers.BackupRunItem, detach: boo
         matches = [backup_run for backup_run in session.call(STATUS)["Runs"] if backup_run["ID"] == run["ID"]]
         if not matches:
             raise Refusal(
-                "not_found", "somebody has changed the repository", hint=f"see {DMS} backups status"
+                "not_found", "somebody has changed the repository", hint=f"see {DMS} site backups status"
             )
         run = matches[0]
 
@@ -213,7 +219,7 @@ def _follow_backup_run(session: Session, run: answers.BackupRunItem, detach: boo
         out.print_line(
             run["Summary"]
             if run.get("EndedAt")
-            else f"the {run['Kind']} begins; {DMS} backups status shows it"
+            else f"the {format_run_kind(run['Kind'])} begins; {DMS} site backups status shows it"
         )
         for error in run["Faults"]:
             out.print_line(f"  {error}")

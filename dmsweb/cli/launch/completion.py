@@ -18,7 +18,9 @@ SCRIPT_PATCHES = {
 }
 
 
-@cli_command("completion", help='Print a completion script: eval "$(dms completion bash)", or zsh, or fish.')
+@cli_command(
+    "completion", help='Print a completion script: eval "$(dms site completion bash)", or zsh, or fish.'
+)
 @click.argument("shell", type=click.Choice(sorted(SCRIPT_PATCHES)))
 def completion(session: Session, shell: str) -> None:
     """Print the script."""

@@ -36,7 +36,8 @@ def redeem_worker_invitation(text: str, progress: Callable[[str], object], home:
         raise Refusal(
             "bad_invitation",
             "this link invites another site, not a worker node",
-            hint=f"use it with {DMS} join LINK, or create a link for a worker node with {DMS} invite --worker",
+            hint=f"use it with {DMS} machines join LINK, "
+            f"or create a link for a worker node with {DMS} machines invite --worker",
         )
     key = rules.generate_exchange_key()
     progress(f"asking {link.name} at {link.addresses[0]}")

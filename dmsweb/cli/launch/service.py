@@ -37,7 +37,11 @@ from dmsweb.cli.common.session import Session, cli_command
     "--port", type=click.IntRange(1, 65535), default=8765, show_default=True, help="Port of the site."
 )
 @click.option(
-    "--join", "link", default="", metavar="LINK", help=f"Link that {DMS} invite --worker prints at the site."
+    "--join",
+    "link",
+    default="",
+    metavar="LINK",
+    help=f"Link that {DMS} machines invite --worker prints at the site.",
 )
 @click.option(
     "--node", default="", metavar="NAME", help="With --join: name of the node; default: the host name."
@@ -61,15 +65,18 @@ def install(
         if link:
             out.print_line(f"ready: this machine is the node {report['node']} of the site")
             out.print_line(
-                f"to offer a part of it, run sudo dms onboard --node {report['node']} .. at the site's host node"
+                f"to offer a part of it, run sudo dms machines onboard --node {report['node']} .. "
+                "at the site's host node"
             )
         else:
             out.print_line(f"ready: {report['url']}")
             minutes = NUMBERS.login_link_lifetime_s / 60
             out.print_line(f"log in as admin, once within {minutes:g} minutes: {report['login']}")
-            out.print_line("later: sudo dms user login-link")
+            out.print_line("later: sudo dms people login-link")
             if address:
-                out.print_line("the next machine: sudo dms invite --worker prints the command for it")
+                out.print_line(
+                    "the next machine: sudo dms machines invite --worker prints the command for it"
+                )
         if "lacks" in report:
             out.print_line(report["lacks"])
 

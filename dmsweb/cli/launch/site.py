@@ -125,7 +125,7 @@ def _set_process_counts(counts: Mapping[str, int | None], running: Sequence[str]
                 "already_running",
                 f"the site runs already, and the number of its {kind} processes is {running_count}, not {count}",
                 status=409,
-                hint=f"{DMS} down, then start it again; its workloads continue meanwhile",
+                hint=f"{DMS} site down, then start it again; its workloads continue meanwhile",
             )
         if count:
             os.environ[f"DMS_{kind.upper()}_PROCESSES"] = str(count)
@@ -165,7 +165,7 @@ def status(session: Session) -> None:
 
     def render(out: Output) -> None:
         for name in document["draining"]:
-            out.print_line(f"{name} is draining and takes no new work; {DMS} drain --off ends that")
+            out.print_line(f"{name} is draining and takes no new work; {DMS} machines drain --off ends that")
         state = "ready" if document["ready"] else "starting" if document["running"] else "down"
         state = "incomplete" if document["missing"] else state
         release = f"  version {document['version']}" if document["version"] else ""
@@ -234,7 +234,7 @@ def _check_site_firewall(session: Session) -> CheckResult:
     """Return the last proof of this machine's node."""
     document = control.read_site_status(session.home)
     if not document["ready"] or session.url:
-        return CheckResult(firewall.NAME, True, "the node proves it while it runs")
+        return CheckResult(firewall.NAME, True, "the node tests it while it runs")
     try:
         return firewall.check_firewall_status(session.call("/dms/firewall/status", {"Node": document["did"]}))
     except Refusal as refusal:

@@ -36,7 +36,7 @@ from dmsweb.launch.hosts import membership
     "link",
     default="",
     metavar="LINK",
-    help=f"Link that {DMS} invite --worker prints at the site's host node.",
+    help=f"Link that {DMS} machines invite --worker prints at the site's host node.",
 )
 @click.option("--detach", "-d", is_flag=True, help="Return when the worker is ready; it keeps running.")
 @click.option(
@@ -64,7 +64,7 @@ def worker(session: Session, action: str, node: str, link: str, detach: bool, fo
             "already_running",
             f"a site or worker runs in {home.root} already",
             status=409,
-            hint=f"{DMS} down stops it",
+            hint=f"{DMS} site down stops it",
         )
     if link:
         from dmsweb.cli.launch.redeem import redeem_worker_invitation
@@ -99,7 +99,8 @@ def _require_invitation(home: Home) -> None:
         raise Refusal(
             "not_invited",
             f"this machine does not know the site: {' and '.join(missing)} not set",
-            hint=f"{DMS} invite --worker at the site's host node prints the command for this machine; or set both",
+            hint=f"{DMS} machines invite --worker at the site's host node prints the command for this machine; "
+            "or set both",
         )
 
 
@@ -109,8 +110,8 @@ def _print_ready(out: Output, document: dict[str, Any]) -> None:
         return
     out.print_line(f"ready: node {document['node']} ({document['did']})")
     out.print_line(
-        f"to offer a part of it, run {DMS} onboard --node {document['node']} .. at the site's host node, "
-        "or use the node's page"
+        f"to offer a part of it, run {DMS} machines onboard --node {document['node']} .. "
+        "at the site's host node, or use the node's page"
     )
 
 
@@ -154,7 +155,7 @@ def _leave_site(session: Session, home: Home) -> dict[str, Any]:
             "not_joined",
             f"{home.root} is not the home of a worker node",
             status=409,
-            hint=f"{DMS} down stops a site",
+            hint=f"{DMS} site down stops a site",
         )
     import json
 

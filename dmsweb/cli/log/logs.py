@@ -32,7 +32,9 @@ from dmsweb.client.optional_requests import suppress_missing_or_forbidden
     show_default=True,
     help="Output to show.",
 )
-@click.option("--tail", "-n", type=click.IntRange(0), default=None, help="Only so many lines from the end.")
+@click.option(
+    "--tail", "-n", type=click.IntRange(0), default=None, help="Print only this many lines from the end."
+)
 @click.option(
     "--follow",
     "-f",
@@ -101,7 +103,7 @@ def logs(
         hint = f"{DMS} show {key[:8]} says why"
         raise Refusal("not_found", "there is no log: the deployment was not placed", status=404, hint=hint)
     elif marked:
-        raise click.UsageError(f"{marked[0]} names one instance of one copy, so name nothing else")
+        raise click.UsageError(f"{marked[0]} names one instance of one replica, so name nothing else")
     elif not print_merged_logs(printer, rows, query):
         session.exit(EXIT_FAILED)
 

@@ -40,7 +40,7 @@ def allow(
     if name is None:
         if whom or withdraw:
             raise click.UsageError(
-                f"NAME is missing: {DMS} allow NAME --for WHO; {DMS} allow alone lists the names"
+                f"NAME is missing: {DMS} machines allow NAME --for WHO; {DMS} machines allow alone lists the names"
             )
         behavior, payload = "list", {}
     else:

@@ -36,7 +36,7 @@ def benchmark(session: Session, force: bool, last: bool, timeout: float, node: s
         response = session.call("/dms/node/benchmark", build_node_request(node, {"Force": force}))
     while not last and response["Status"] in ("wanted", "running"):
         if time.monotonic() > limit:
-            session.show(response, f"still measuring; {DMS} benchmark --last shows the result later")
+            session.show(response, f"still measuring; {DMS} machines benchmark --last shows the result later")
             session.exit(EXIT_TIMED_OUT)
         time.sleep(POLL_S)
         response = session.call("/dms/node/benchmark/status", build_node_request(node))

@@ -31,7 +31,7 @@ subject_option = click.option(
 )
 
 
-@cli_command("status", group=firewall, help="Show whether the firewall holds, and its rules.")
+@cli_command("status", group=firewall, help="Show whether the firewall works, and its rules.")
 @target_node_option
 def status(session: Session, node: str) -> None:
     """Invoke /dms/firewall/status."""
@@ -72,7 +72,9 @@ def reach(session: Session, far: str, whom: str, node: str) -> None:
     _call_and_print_status(session, "set", node, {"For": whom, "Reach": far})
 
 
-@cli_command("accept", group=firewall, help="Take the work of guests also while the firewall does not hold.")
+@cli_command(
+    "accept", group=firewall, help="Accept the work of guests even while the firewall does not work."
+)
 @click.option(
     "--guests-reach-everything",
     "accepted",

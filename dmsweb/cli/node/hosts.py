@@ -23,12 +23,13 @@ POLL_S = 0.5
 
 
 @cli_command(
-    "hosts", help="List the machines that can run the site, and whether it would outlive the loss of each."
+    "hosts",
+    help="List the hosts of a site with high availability, and whether the site would survive the loss of each.",
 )
 @call_and_print("/dms/node/hosts/list")
 def hosts(out: Output, answer: answers.HostsResponse) -> None:
     if not answer["Hosts"]:
-        out.print_line(f"the site has one host, and stops with it; {DMS} invite --host adds another")
+        out.print_line(f"the site has one host, and stops with it; {DMS} machines invite --host adds another")
         return
     rows = [
         [

@@ -20,7 +20,7 @@ from node.pages.rules.states import get_state_label
 @cli_command(
     "lending",
     help="Show what runs on this site's machines for other sites. With pause, take no new work from them until "
-    "resume. With --now, their running work leaves, too. The people of this site are not affected.",
+    "resume. With --now, their running work is evicted, too. The people of this site are not affected.",
 )
 @click.argument("action", type=click.Choice(["pause", "resume"]), required=False)
 @click.option(

@@ -87,7 +87,7 @@ def onboard(
         )
         for note in response.get("notes") or ():
             out.print_line(note)
-        out.print_line(f"{DMS} resources shows how much of it is used")
+        out.print_line(f"{DMS} machines resources shows how much of it is used")
 
     session.show(response, render)
 
@@ -118,7 +118,7 @@ def resources(session: Session, node: str) -> None:
             "not_found",
             "this site has no node that you may see",
             status=404,
-            hint=f"{DMS} cap grant gives the rights",
+            hint=f"{DMS} people cap grant gives the rights",
         )
     ledger: dict[str, answers.ResourcesView] = session.get(f"/nodes/{nodes[0]['id']}/ledger/")
 
@@ -132,7 +132,7 @@ def resources(session: Session, node: str) -> None:
         )
         if (kept := ledger.get("kept_containers")) and kept.get("disk_bytes"):
             out.print_line(
-                f"kept containers go with their deployments: {DMS} get allocations --sort=-kept_bytes"
+                f"kept containers go with their deployments: {DMS} deployments get allocations --sort=-kept_bytes"
             )
 
     session.show(ledger, render)

@@ -187,7 +187,9 @@ def end(out: Output, answer: answers.PeerEndResponse) -> None:
     "--worker", is_flag=True, help="Invite a machine as a worker node of this site, not another site."
 )
 @click.option(
-    "--host", is_flag=True, help="Invite a machine that can also run the site, when this one is lost."
+    "--host",
+    is_flag=True,
+    help="Invite another host for high availability: a machine that can run the site if this one is lost.",
 )
 @click.option("--node", default="", metavar="NAME", help="With --worker or --host: name of the node.")
 def invite(
@@ -244,7 +246,7 @@ def _print_invitation(out: Output, response: answers.PeersInviteResponse) -> Non
     out.log(
         f"\nThe link works for one site until {response['ExpiresAt'][:16]}; whoever has it can join. At that site, run:"
     )
-    out.log(f"  {DMS} join LINK")
+    out.log(f"  {DMS} machines join LINK")
     _print_mutual_grants(out, "the other site", "this site", response)
     for text in response.get("Warnings", ()):
         out.log(f"note: {text}")
@@ -266,7 +268,7 @@ def _print_grants(out: Output, title: str, grants: Iterable[answers.Given]) -> N
 
 @cli_command("join", help="Join the site that created a link.")
 @click.argument("link")
-@click.option("--yes", is_flag=True, help="Agree without a question to what each site may do.")
+@click.option("--yes", is_flag=True, help="Accept what each site may do, without asking for confirmation.")
 def join(session: Session, link: str, yes: bool) -> None:
     """Show what each site may do at the other, and join if the user agrees."""
     preview = session.call("/dms/node/peers/join/preview", {"Link": link})
@@ -279,7 +281,7 @@ def join(session: Session, link: str, yes: bool) -> None:
         raise Refusal(
             "consent_needed",
             "joining needs your consent; nothing has been changed",
-            hint=f"{DMS} join LINK --yes agrees",
+            hint=f"{DMS} machines join LINK --yes agrees",
             **preview,
         )
     response = session.call("/dms/node/peers/join", {"Link": link})

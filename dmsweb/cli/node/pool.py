@@ -26,14 +26,22 @@ HEADERS = (
 )
 
 
-@cli_command("list", help="List your own and lent machines, with their free room and prices.")
+@cli_command("list", help="List your own and lent machines, with their free capacity and prices.")
 @click.option("--gpu", is_flag=True, help="Only machines with a free GPU.")
 @click.option("--no-charge", is_flag=True, help="Only machines that cost nothing.")
 @click.option(
-    "--cores", "least", type=FiniteNumber(0), default=0, help="Only machines with so many free cores."
+    "--cores",
+    "least",
+    type=FiniteNumber(0),
+    default=0,
+    help="Only machines with at least this many free cores.",
 )
 @click.option(
-    "--memory", type=FiniteNumber(0), default=0, metavar="GIB", help="And with so much free memory."
+    "--memory",
+    type=FiniteNumber(0),
+    default=0,
+    metavar="GIB",
+    help="Only machines with at least this much free memory.",
 )
 @call_and_print(
     "/dms/node/deployment/plan/machines", GPU="gpu", NoCharge="no_charge", Cores="least", MemoryGiB="memory"
@@ -51,7 +59,7 @@ def machines(
     if answer["OwnOnly"]:
         out.print_line(f"no lent machine is listed: {answer['OwnOnly']}")
     elif len(answer["Sites"]) == 1 and not any((gpu, no_charge, least, memory)):
-        out.print_line(f"no other site lends to this one; {DMS} invite --pool invites one")
+        out.print_line(f"no other site lends to this one; {DMS} machines invite --pool invites one")
 
 
 def _list_notes(machine: answers.PoolMachine) -> list[str]:

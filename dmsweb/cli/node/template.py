@@ -65,7 +65,8 @@ def show(session: Session, name: str, search: str, group: str) -> None:
 
 @cli_command(
     "deploy",
-    help="Deploy a template. Its fields are options, which `template show NAME` lists; those of `deploy` work, too.",
+    help="Deploy a template. Its fields are options, which `site template show NAME` lists; "
+    "those of `deploy` work, too.",
     group=template,
     context_settings={"ignore_unknown_options": True},
 )
@@ -79,12 +80,15 @@ def show(session: Session, name: str, search: str, group: str) -> None:
     "template, the other fields take today's defaults.",
 )
 @click.option(
-    "--sleep-after", default="", metavar="TIME", help="It sleeps after so long without use, such as 30m."
+    "--sleep-after",
+    default="",
+    metavar="TIME",
+    help="Scale to zero: sleep after this idle time, such as 30m.",
 )
 @click.option(
     "--upload",
     metavar="FOLDER",
-    help="It works in a copy of this folder, at /work. The address of a Git repository works, too.",
+    help="Run it in a copy of this folder, at /work. The address of a Git repository works, too.",
 )
 @on_option
 def deploy(

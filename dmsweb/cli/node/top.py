@@ -24,14 +24,14 @@ COLUMNS = {
 @cli_command(
     "top",
     help="Show who uses and holds which resources, those with most processor time first. "
-    "Over a time, each figure is multiplied by the hours.",
+    "With --last, each figure is multiplied by the hours.",
 )
 @click.option(
     "--by",
     type=click.Choice([choice.value for choice in By]),
     default=By.PERSON.value,
     show_default=True,
-    help="Show a line for each of these.",
+    help="Group the lines by this.",
 )
 @click.option(
     "--last",

@@ -31,7 +31,7 @@ POLL_S: Final = 0.25
 @cli_command(
     "connect",
     help="Print a WireGuard configuration with which this computer joins a deployment's private network: "
-    f"{DMS} connect shop --file shop.conf.",
+    f"{DMS} deployments connect shop --file shop.conf.",
 )
 @click.argument("deployment", shell_complete=complete_deployment_names)
 @click.option(
@@ -42,7 +42,10 @@ POLL_S: Final = 0.25
 )
 @click.option("--name", help="A note that says which computer it is; default: the name of this one.")
 @click.option(
-    "--for", "for_s", type=Seconds(60), help="How long it stays; default: while you may use the deployment."
+    "--for",
+    "for_s",
+    type=Seconds(60),
+    help="How long the configuration is valid; default: as long as you may use the deployment.",
 )
 @click.option(
     "--host", default="", help="The name or address under which this computer reaches the site's machine."
@@ -91,7 +94,7 @@ def connect(
         out.log(f"This computer has the address {tunnel.addresses[0]} in {deployment}{until}.")
         start = f"sudo wg-quick up {file.absolute()}" if file else "save this as NAME.conf for wg-quick"
         out.log(f"To start the tunnel: {start}, or import the file into a WireGuard app.")
-        out.log(f"To end it: {DMS} disconnect {deployment} {client['ID']}")
+        out.log(f"To end it: {DMS} deployments disconnect {deployment} {client['ID']}")
 
     session.show(client | ({"File": str(file)} if file else {"Configuration": text}), render)
 
@@ -133,7 +136,7 @@ def _wait_for_tunnel(
     session: Session, deployment: str, client: answers.ClientEntry, timeout_s: float
 ) -> answers.ClientEntry:
     """Return the client as soon as it has a router to dial."""
-    until, hint = time.monotonic() + timeout_s, f"{DMS} subnet {deployment[:8]} shows the network"
+    until, hint = time.monotonic() + timeout_s, f"{DMS} deployments subnet {deployment[:8]} shows the network"
     while "Tunnel" not in client:
         if client["Problem"]:
             raise Refusal("no_network", f"no router lets this computer in: {client['Problem']}", hint=hint)

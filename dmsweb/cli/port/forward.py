@@ -35,7 +35,7 @@ NEW_TICKET_CODES = frozenset({"ticket_spent", "not_found", "allocation_not_runni
 
 @cli_command(
     "forward",
-    help=f"Make a port of an allocation a port of this machine, until Ctrl-C: {DMS} forward db 5432.",
+    help=f"Forward a port of this machine to a port of an allocation, until Ctrl-C: {DMS} deployments forward db 5432.",
 )
 @click.argument("deployment", shell_complete=complete_deployment_names)
 @click.argument("words", metavar="[ALLOCATION] [LOCAL:]PORT", nargs=-1, required=True)

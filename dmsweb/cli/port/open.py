@@ -74,7 +74,9 @@ def _print_and_open_url(session: Session, address: str, *, browser: bool, until:
     else:
         session.output.print_line(f"{address}{until}")
     if not (browser and sys.stderr.isatty() and webbrowser.open(address)) and not (session.json or until):
-        session.output.log(f"open it in a browser, with your login; for curl: {DMS} service-token new NAME")
+        session.output.log(
+            f"open it in a browser, with your login; for curl: {DMS} deployments service-token new NAME"
+        )
 
 
 def _select_web_port(session: Session, deployment: str, allocation: str, *, guess: bool) -> tuple[str, int]:

@@ -24,7 +24,8 @@ ACCESS_DESCRIPTIONS = {
 
 
 @cli_command(
-    "publish", help=f"Choose who may open a service in a browser: {DMS} publish notebook --to link --for 3d."
+    "publish",
+    help=f"Choose who may open a service in a browser: {DMS} deployments publish notebook --to link --for 3d.",
 )
 @click.argument("deployment", shell_complete=complete_deployment_names)
 @click.argument("words", metavar="[ALLOCATION] [PORT]", nargs=-1)
@@ -35,9 +36,7 @@ ACCESS_DESCRIPTIONS = {
     help="People with a login who may see the deployment, anybody with a new link, or everybody.",
 )
 @click.option("--for", "for_s", type=Seconds(60), default="7d", help="How long a new link is valid.")
-@click.option(
-    "--domain", help="Give it a host name of its own, for which DNS leads to the site; '' removes it."
-)
+@click.option("--domain", help="Give it a custom domain, whose DNS record points to the site; '' removes it.")
 def publish(
     session: Session,
     deployment: str,

@@ -13,7 +13,7 @@ from dmsweb.client import answers
 
 @cli_command(
     "subnet",
-    help="Show a deployment's private network: its names, its machines, the ways between them, and your computers.",
+    help="Show a deployment's private network: its names, its machines, the routes between them, and your computers.",
 )
 @click.argument("deployment", shell_complete=complete_deployment_names)
 def subnet(session: Session, deployment: str) -> None:

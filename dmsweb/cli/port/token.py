@@ -20,7 +20,9 @@ service_token = create_command_group(
 
 
 @cli_command(
-    "new", help=f"Print a new token for one port: {DMS} service-token new llm --for 30d.", group=service_token
+    "new",
+    help=f"Print a new token for one port: {DMS} deployments service-token new llm --for 30d.",
+    group=service_token,
 )
 @click.argument("deployment", shell_complete=complete_deployment_names)
 @click.argument("words", metavar="[ALLOCATION] [PORT]", nargs=-1)

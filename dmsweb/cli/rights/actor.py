@@ -38,7 +38,7 @@ def behaviors(session: Session) -> None:
 
 @cli_command(
     "cmd",
-    help="Invoke a behavior: PATH [JSON] or PATH --Member VALUE ...; with --dest SITE at another site.",
+    help="Invoke a behavior: PATH [JSON] or PATH --Field VALUE ...; with --dest SITE at another site.",
     group=actor,
     context_settings={"ignore_unknown_options": True},
     add_help_option=False,
@@ -50,7 +50,7 @@ def cmd(session: Session, path: str, arguments: tuple[str, ...], dest: str) -> N
     """Invoke the behavior PATH here or at another site, with the request that the arguments describe."""
     if path in HELP_OPTIONS:
         session.output.print_line(click.get_current_context().get_help())
-        session.output.print_line("\nPATH --help describes the members of the request.")
+        session.output.print_line("\nPATH --help describes the fields of the request.")
         return
     if set(HELP_OPTIONS) & set(arguments[:1]) or "--help" in arguments:
         _print_behavior_help(session.output, _fetch_catalogue_entry(session, path))
@@ -96,7 +96,10 @@ def cmd(session: Session, path: str, arguments: tuple[str, ...], dest: str) -> N
     help="Seconds until the envelope expires; default: 30, with a hardware wallet 300.",
 )
 @click.option(
-    "--cap", "tokens", default="", help="File with the tokens granted to the key, as `cap grant` prints them."
+    "--cap",
+    "tokens",
+    default="",
+    help="File with the tokens granted to the key, as `people cap grant` prints them.",
 )
 def msg(
     session: Session,
@@ -222,7 +225,7 @@ def parse_behavior_request(schema: Mapping[str, Any], arguments: Sequence[str]) 
             valid_options = (
                 ", ".join(f"--{field}" for field in fields.values()) or "none, the request is empty"
             )
-            raise click.UsageError(f"the request has no member {option!r}; known members: {valid_options}")
+            raise click.UsageError(f"the request has no field {option!r}; known fields: {valid_options}")
         payload[name] = _parse_field_value(schema, schema["properties"][name], value, name)
     return payload
 
@@ -242,9 +245,7 @@ def _iter_options(arguments: Sequence[str]) -> Iterator[tuple[str, str | None]]:
             yield pending, argument
             pending = None
         else:
-            raise click.UsageError(
-                f"{argument!r} follows no option; write --Member VALUE, or one JSON object"
-            )
+            raise click.UsageError(f"{argument!r} follows no option; write --Field VALUE, or one JSON object")
     if pending is not None:
         yield pending, None
 
@@ -293,7 +294,7 @@ def _fetch_request_schema(session: Session, path: str, *, remote: bool) -> dict[
     """Return the schema of a request. For a remote behavior that this site does not know, return an empty one."""
     if not remote:
         return dict(_fetch_catalogue_entry(session, path)["request"])
-    with warn_on_refusal(session.output, f"the members of {path} are not known"):
+    with warn_on_refusal(session.output, f"the fields of {path} are not known"):
         return dict(_fetch_catalogue_entry(session, path)["request"])
     return {}
 
@@ -313,7 +314,7 @@ def _fetch_catalogue_entry(session: Session, path: str) -> answers.CatalogueEntr
 def _print_behavior_help(out: Output, entry: answers.CatalogueEntry) -> None:
     out.print_line(f"{entry['path']}\n{entry['doc']}\n")
     rows = list(_iter_field_rows(entry["request"], entry["request"], "--"))
-    out.print_table(build_table(["member", "type", "", "what"], rows), "the request has no members")
+    out.print_table(build_table(["field", "type", "", "what"], rows), "the request has no fields")
 
 
 def _iter_field_rows(schema: Mapping[str, Any], shape: Mapping[str, Any], prefix: str) -> Iterator[list[str]]:

@@ -81,7 +81,7 @@ def resolve_subject_did(session: Session, subject: str, *, grants: bool) -> str:
     try:
         decode_did_key(subject)
     except InvalidDidError as error:
-        raise Refusal("invalid_did", str(error), hint=f"`{DMS} key did NAME` prints one") from None
+        raise Refusal("invalid_did", str(error), hint=f"`{DMS} people key did NAME` prints one") from None
     return subject
 
 
@@ -234,7 +234,7 @@ def remove(session: Session, context: str, **options: str | None) -> None:
     )
     removed_count = change_confirmed(session, "/dms/cap/remove", lambda: remove_anchors(context, **entries))
     if not removed_count:
-        hint = f"{DMS} cap list -c {context} lists its anchors"
+        hint = f"{DMS} people cap list -c {context} lists its anchors"
         raise Refusal("not_found", f"{context} holds no such {kind}", status=404, hint=hint)
     record_cli_audit(f"/dms/cap/{kind}/remove", {"Context": context, "Keys": _list_anchor_keys(entries)})
     taken = [(did, ("/",)) for did in entries.get("roots", ())]

@@ -124,7 +124,8 @@ def delegate(session: Session, context: str, self_sign: Any, **options: Any) -> 
 
 @cli_command(
     "revoke",
-    help="Revoke a granted token at once and for good, by its number in `cap list`, its key, or the token itself.",
+    help="Revoke a granted token at once and for good, "
+    "by its number in `people cap list`, its key, or the token itself.",
     group=cap,
 )
 @context_option

@@ -142,7 +142,7 @@ def _store_key(session: Session, name: str, secret: PrivateKey, force: bool) -> 
         raise Refusal(
             "hardware_key",
             f"hardware key: {name} means a key on the hardware wallet, which accepts no other keys",
-            hint=f"choose another name; `{DMS} key did ledger` shows the wallet's key",
+            hint=f"choose another name; `{DMS} people key did ledger` shows the wallet's key",
         )
     path = get_key_path(session, name)
     _require_key_not_in_use(session, name)
@@ -168,7 +168,7 @@ def _require_key_not_in_use(session: Session, name: str) -> None:
     """Refuse to delete or replace the key of a running site: its database and its peers know the node by this key."""
     if name == NODE_KEY and is_site_running(session.home):
         raise Refusal(
-            "key_in_use", f"{name} is the key of the running site", hint=f"stop the site with {DMS} down"
+            "key_in_use", f"{name} is the key of the running site", hint=f"stop the site with {DMS} site down"
         )
 
 

@@ -19,7 +19,13 @@ registry = create_command_group(
 
 @cli_command("login", help=f"Keep a login for a registry; without HOST for {HUB}.", group=registry)
 @click.argument("host", default=HUB)
-@click.option("--username", "-u", default="", metavar="NAME", help="Your name there; default: it asks.")
+@click.option(
+    "--username",
+    "-u",
+    default="",
+    metavar="NAME",
+    help="Your user name at the registry; default: you are asked.",
+)
 @click.option("--password-stdin", is_flag=True, help="Read the password from standard input.")
 @team_option
 def login(session: Session, host: str, username: str, password_stdin: bool, team: str) -> None:
@@ -44,7 +50,9 @@ def login(session: Session, host: str, username: str, password_stdin: bool, team
 
 @cli_command("logout", help="Forget a login; refused while an unfinished deployment uses it.", group=registry)
 @click.argument("host", default=HUB)
-@click.option("--force", is_flag=True, help="Forget it nevertheless. What uses it cannot start again.")
+@click.option(
+    "--force", is_flag=True, help="Forget it even if it is in use. Workloads that use it cannot start again."
+)
 @team_option
 def logout(session: Session, host: str, force: bool, team: str) -> None:
     """Delete the secret."""
@@ -66,6 +74,6 @@ def listing(session: Session) -> None:
     ]
     rows = [[host, *build_secret_cells(item).values()] for host, item in login_secrets]
     logins_table = build_table(["registry", "owner", "changed", "used by"], rows)
-    empty = f"no logins; {DMS} registry login HOST keeps one"
+    empty = f"no logins; {DMS} secrets registry login HOST keeps one"
     logins = [{**item, "Registry": host} for host, item in login_secrets]
     session.show({"Logins": logins}, lambda out: out.print_table(logins_table, empty))

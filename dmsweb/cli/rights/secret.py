@@ -68,7 +68,7 @@ def put(session: Session, name: str, file: str, restart: bool, team: str) -> Non
             out.print_line(
                 f"used by {format_secret_users(deployments)}; they get the new value when they restart"
             )
-            out.print_line(f"{DMS} secret set {name} --restart sets a value and restarts them")
+            out.print_line(f"{DMS} secrets set {name} --restart sets a value and restarts them")
 
     session.show(response, render)
 
@@ -110,7 +110,7 @@ def _read_within_limit(stream: BinaryIO) -> bytes:
 @call_and_print_table(
     "/dms/node/deployment/secret/list",
     "Secrets",
-    empty=f"no secrets; {DMS} secret set NAME stores one",
+    empty=f"no secrets; {DMS} secrets set NAME stores one",
     paged=True,
 )
 def listing(item: answers.SecretItem) -> Cells:
@@ -127,7 +127,9 @@ def build_secret_cells(item: answers.SecretItem) -> Cells:
     "delete", help="Delete a secret; refused while a deployment, schedule or array uses it.", group=secret
 )
 @click.argument("name")
-@click.option("--force", is_flag=True, help="Delete it nevertheless. What uses it cannot start again.")
+@click.option(
+    "--force", is_flag=True, help="Delete it even if it is in use. Workloads that use it cannot start again."
+)
 @team_option
 def delete(session: Session, name: str, force: bool, team: str) -> None:
     payload = {"Name": name} | ({"Team": team} if team else {}) | ({"Force": True} if force else {})

@@ -83,23 +83,32 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     "--cpus",
     "cpu",
     type=FiniteNumber(),
-    help=f"Number of cores. Default: {CPU}, and with a GPU also the idle ones.",
+    help=f"Number of cores. Default: {CPU}; with a GPU, it may also use idle cores.",
 )
 @click.option(
     "--ram", help=f"Memory; a bare number is GiB. Default: {RAM}, or at least {RAM_WITH_GPU} with a GPU."
 )
-@click.option("--memory", "-m", type=DockerSize(), help="Memory as Docker takes it, such as 512m.")
+@click.option("--memory", "-m", type=DockerSize(), help="Memory in Docker's notation, such as 512m.")
 @click.option(
-    "--shm-size", type=DockerSize(), help="Size of /dev/shm, such as 2g. What lies there counts as memory."
+    "--shm-size", type=DockerSize(), help="Size of /dev/shm, such as 2g. Its content counts as memory."
 )
 @click.option("--workdir", "-w", default="", metavar="DIR", help="Working directory inside the container.")
 @click.option("--user", "-u", default="", help="User inside the container; default: that of the image.")
 @click.option(
-    "--interactive", "-i", is_flag=True, expose_value=False, help="Input is always sent; -it is --tty."
+    "--interactive",
+    "-i",
+    is_flag=True,
+    expose_value=False,
+    help="Has no effect: input is always sent. -it is the same as --tty.",
 )
-@click.option("--tty", is_flag=True, help="Run the command in a terminal, and connect this one to it.")
+@click.option("--tty", is_flag=True, help="Give the command a terminal, and attach your terminal to it.")
 @click.option(
-    "--no-tty", "--no-TTY", "-T", is_flag=True, expose_value=False, help="Has no effect; Compose has it."
+    "--no-tty",
+    "--no-TTY",
+    "-T",
+    is_flag=True,
+    expose_value=False,
+    help="Has no effect; accepted for compatibility with Compose.",
 )
 @click.option(
     "--build", is_flag=True, expose_value=False, help="Has no effect: a changed image is always built."
@@ -107,7 +116,7 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
 @click.option(
     "--disk",
     default="",
-    help=f"Disk; a bare number is GiB. Default: {DISK}, and room for the uploaded folder.",
+    help=f"Disk; a bare number is GiB. Default: {DISK}, plus space for the uploaded folder.",
 )
 @click.option(
     "--gpu",
@@ -123,7 +132,7 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     "environment",
     multiple=True,
     metavar="K[=V]",
-    help="Set a variable; without =V, to its value here. May be repeated.",
+    help="Set a variable; without =V, to its value in your shell. May be repeated.",
 )
 @click.option(
     "--env-file",
@@ -161,8 +170,8 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     "folder",
     type=FolderOrRepository(),
     default=None,
-    help="Run the command in a copy of this folder. What its .dmsignore or .dockerignore names stays behind. The "
-    "address of a Git repository, such as https://HOST/PATH.git#BRANCH, works, too.",
+    help="Run the command in a copy of this folder. Files that match its .dmsignore or .dockerignore are "
+    "not uploaded. The address of a Git repository, such as https://HOST/PATH.git#BRANCH, works, too.",
 )
 @click.option(
     "--results",
@@ -190,13 +199,13 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     help="Delete the deployment and its log at the end, unless output or results could not come back; default: keep.",
 )
 @click.option("--detach", "-d", is_flag=True, help="Print the id and return; the command keeps running.")
-@click.option("--queue", is_flag=True, help="If no node has room now, wait for free resources.")
+@click.option("--queue", is_flag=True, help="If no node has enough free capacity now, wait in the queue.")
 @click.option(
     "--deadline",
     "-t",
     type=Seconds(),
     default=None,
-    help="Seconds within which it must run, else it fails; default: 600.",
+    help="Fail if it has not started after this many seconds; default: 600.",
 )
 @click.option(
     "--timeout", type=Seconds(0), default=None, help="Seconds after which it is shut down, with exit code 3."
@@ -210,8 +219,8 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
 @click.option(
     "--sleep-after",
     type=Seconds(1),
-    help="Run it detached, as a service that frees its room after so long without use, such as 30m. The next "
-    "request, ssh or forward wakes it with its files. What was in its memory is lost.",
+    help="Scale to zero: run it detached, as a service that frees its capacity after this idle time, such as 30m. "
+    "The next request, ssh or forward wakes it with its files. What was in its memory is lost.",
 )
 @after_options
 @array_options
@@ -383,7 +392,7 @@ def _validate_array_options(
         )
     if detach and array.into:
         raise click.UsageError(
-            f"--detach does not wait, so it excludes --into; {DMS} array wait --into fetches later"
+            f"--detach does not wait, so it excludes --into; {DMS} deployments array wait --into fetches later"
         )
 
 

@@ -52,12 +52,12 @@ def timing_options(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--if-missed",
             type=click.Choice(list(map(str, IfMissed))),
-            help="Which runs a schedule makes up for after the site was down; default: once.",
+            help="Which missed runs a schedule starts after the site was down; default: once.",
         ),
         click.option(
             "--if-running",
             type=click.Choice(list(map(str, IfRunning))),
-            help="The fate of a run that is due while the last one runs; default: skip.",
+            help="How to handle a run that is due while the previous run is still active; default: skip.",
         ),
         click.option(
             "--time-zone",
@@ -162,14 +162,18 @@ def pause(answer: answers.ScheduleEntry) -> str:
     return f"{answer['Name']} is paused"
 
 
-@cli_command("resume", help="Let a paused schedule go on with its next time.", group=schedule)
+@cli_command("resume", help="Resume a paused schedule at its next due time.", group=schedule)
 @schedule_argument
 @call_and_print("/dms/node/deployment/schedule/resume", ID="name")
 def resume(answer: answers.ScheduleEntry) -> str:
     return _describe_timing(answer)
 
 
-@cli_command("change", help="Change the times of a schedule. What you leave out stays.", group=schedule)
+@cli_command(
+    "change",
+    help="Change the times of a schedule. Options that you leave out keep their values.",
+    group=schedule,
+)
 @schedule_argument
 @timing_options
 def change(session: Session, name: str, times: dict[str, str]) -> None:

@@ -37,7 +37,8 @@ class SshCliCommand(PassthroughCommand):
 
 @cli_command(
     "ssh",
-    help="Log in to a running service with OpenSSH, or run a command there. The image needs only a shell.",
+    help="Log in to a running service with OpenSSH, or run a command there. The image needs only a shell. "
+    "For scp and editors, see `deployments ssh-config`.",
     cls=SshCliCommand,
 )
 @deployment_argument
@@ -48,12 +49,15 @@ class SshCliCommand(PassthroughCommand):
     "local",
     multiple=True,
     metavar="PORT:HOST:PORT",
-    help="Forward a port to what the container reaches.",
+    help="Forward a local port to an address that the container can reach.",
 )
 @click.option("-D", "socks", multiple=True, metavar="PORT", help="Offer its network as a SOCKS proxy.")
 @click.option("-N", "no_command", is_flag=True, help="Run nothing, and only forward.")
 @click.option(
-    "-A", "agent", is_flag=True, help="Let it use your SSH agent. The machine's owner then can, too."
+    "-A",
+    "agent",
+    is_flag=True,
+    help="Let it use your SSH agent. The machine's owner can then use the agent, too.",
 )
 @click.option("-t", "tty", is_flag=True, help="Give the command a terminal.")
 @click.option("--stdio", "host_key", type=Path, hidden=True, help="Be the server, with this host key.")
@@ -126,7 +130,11 @@ def _serve(session: Session, host_key: Path, host: str, deployment: str, service
     from dmsweb.cli.ssh.sharing import SharedServer, fork_server
 
     if not host_key.exists():
-        raise Refusal("not_found", f"the host key {host_key} is gone", hint=f"{DMS} ssh-config makes another")
+        raise Refusal(
+            "not_found",
+            f"the host key {host_key} is gone",
+            hint=f"{DMS} deployments ssh-config makes another",
+        )
     resolve = partial(_resolve_target, session, host, deployment, service)
     socket_path = os.environ.get(handover.SOCKET_VARIABLE)
     if not (socket_path and NUMBERS.ssh_shared_idle_s):
@@ -143,7 +151,7 @@ def _serve(session: Session, host_key: Path, host: str, deployment: str, service
     help="Let ssh, scp, rsync, git and editors reach every deployment as NAME.dms, or SERVICE.NAME.dms. This adds one "
     "block to your SSH configuration.",
 )
-@click.option("--remove", is_flag=True, help="Take the block out again.")
+@click.option("--remove", is_flag=True, help="Remove the block.")
 @click.option(
     "--print", "only_print", is_flag=True, help="Print the block, and leave the configuration alone."
 )

@@ -35,7 +35,7 @@ def listing(out: Output, answer: answers.VmImageListResponse) -> None:
         ]
         for item in answer["Images"]
     ]
-    empty = f"no disk images; {DMS} vm image add NAME FILE keeps one"
+    empty = f"no disk images; {DMS} deployments vm image add NAME FILE keeps one"
     out.print_table(build_table(["image", "size", "added by", "from"], rows), empty)
     for item in answer["Images"]:
         if item["State"] == "failed":
@@ -94,7 +94,7 @@ def _wait_for_download(session: Session, name: str, item: answers.VmImageItem) -
             raise Refusal("not_found", f"somebody has deleted the image {name}")
         item = latest
     if item["State"] == "failed":
-        hint = f"{DMS} vm image delete {name} removes the name, so that you can add it again"
+        hint = f"{DMS} deployments vm image delete {name} removes the name, so that you can add it again"
         raise Refusal("download_failed", item["Progress"], hint=hint)
     return item
 

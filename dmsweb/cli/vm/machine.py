@@ -147,7 +147,7 @@ def _parse_port_binding(text: str) -> dict[str, int]:
 
 @cli_command("list", help="List the virtual machines on the node, also those of ensembles.", group=vm)
 @call_and_print_table(
-    "/dms/node/vm/list", "VMS", empty=f"no virtual machines; {DMS} vm start IMAGE starts one"
+    "/dms/node/vm/list", "VMS", empty=f"no virtual machines; {DMS} deployments vm start IMAGE starts one"
 )
 def listing(item: answers.ContainerItem) -> Cells:
     return {
@@ -160,7 +160,7 @@ def listing(item: answers.ContainerItem) -> Cells:
 
 
 @cli_command(
-    "stop", help="Press the power button, and cut the power if the system does not end in time.", group=vm
+    "stop", help="Shut down a virtual machine, and power it off if it does not stop in time.", group=vm
 )
 @click.argument("name")
 @call_and_print("/dms/node/vm/stop", ExecutionID="name")

@@ -28,11 +28,14 @@ def audience_options(command: Callable[..., None]) -> Callable[..., None]:
 
     @click.option("--team", metavar="ORG/TEAM", help="The members of this team may mount it.")
     @click.option("--site", is_flag=True, help="Everybody on this site may mount it.")
-    @click.option("--only-me", is_flag=True, help="Nobody else may mount it; that is so at first.")
+    @click.option(
+        "--only-me", is_flag=True, help="Nobody else may mount it. This is the default for a new dataset."
+    )
     @click.option(
         "--lent-machines/--own-machines",
         default=None,
-        help="Whether it may go to machines of other sites, whose owners can read it; at first it may not.",
+        help="Whether it may go to machines of other sites, whose owners can read it. "
+        "By default, a new dataset may not.",
     )
     @wraps(command)
     def wrapper(
@@ -69,7 +72,7 @@ def _describe_audience(item: answers.DatasetItem) -> str:
     "--as", "new_name", default="", metavar="NAME", help="The name of the dataset; default: the volume's."
 )
 @click.option(
-    "--wait", is_flag=True, help="Show the progress until it can be mounted. Ctrl-C leaves it going."
+    "--wait", is_flag=True, help="Show the progress until it can be mounted. Ctrl-C ends only the waiting."
 )
 @audience_options
 def publish(
@@ -104,7 +107,7 @@ def publish(
     "/dms/node/volume/list/datasets",
     "Datasets",
     paged=True,
-    empty=f"no datasets; {DMS} volume publish NAME makes one of a volume",
+    empty=f"no datasets; {DMS} volumes publish NAME makes one of a volume",
 )
 def datasets(item: answers.DatasetItem) -> Cells:
     return {
@@ -118,7 +121,9 @@ def datasets(item: answers.DatasetItem) -> Cells:
 
 
 @cli_command(
-    "audience", help="Change who may mount a dataset, and on whose machines. What runs goes on.", group=volume
+    "audience",
+    help="Change who may mount a dataset, and on whose machines. Running workloads continue.",
+    group=volume,
 )
 @click.argument("name")
 @audience_options
@@ -129,13 +134,14 @@ def audience_set(session: Session, name: str, audience: dict[str, object]) -> No
 
 @cli_command(
     "withdraw",
-    help="Withdraw a dataset, or NAME@VERSION. Nothing new mounts it, and its files go once nothing runs with them.",
+    help="Withdraw a dataset, or NAME@VERSION. "
+    "New workloads cannot mount it, and its files are deleted once nothing uses them.",
     group=volume,
 )
 @click.argument("name")
 def withdraw(session: Session, name: str) -> None:
     dataset, at, number = name.partition("@")
     if at and not (number.isascii() and number.isdecimal()):
-        raise click.UsageError(f"{number!r} is no number of a version; {DMS} volume datasets lists them")
+        raise click.UsageError(f"{number!r} is no number of a version; {DMS} volumes datasets lists them")
     request = {"Name": dataset, **({"Version": int(number)} if at else {})}
     session.show(session.call("/dms/node/volume/dataset/withdraw", request), f"{name} is withdrawn")

@@ -41,7 +41,7 @@ from dmsweb.client.volumes.lookup import build_volume_selector, get_or_create_vo
 @click.option(
     "--no-firewall",
     is_flag=True,
-    help="Let it reach what your other work does, such as a server of your own network.",
+    help="Let the download reach the same addresses as your other workloads, such as a server of your own network.",
 )
 @click.option("--env", "-e", multiple=True, metavar="NAME[=VALUE]", help="A variable, such as HTTPS_PROXY.")
 @click.option("--detach", "-d", is_flag=True, help="Print the id and return; the task goes on.")
@@ -70,7 +70,7 @@ def fill(
 
     if not source.lower().startswith(download.SOURCE_SCHEMES):
         raise click.UsageError(
-            f"{source} has to begin with https://, s3:// or hf://; {DMS} volume sync takes a folder"
+            f"{source} has to begin with https://, s3:// or hf://; {DMS} volumes sync takes a folder"
         )
     if endpoint and not endpoint.startswith(download.WEB_SCHEMES):
         raise click.UsageError(f"--endpoint {endpoint} has to begin with https:// or http://")

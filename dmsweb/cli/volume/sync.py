@@ -36,13 +36,14 @@ volume_node_option = click.option(
 @volume_node_option
 @call_and_print("/dms/node/volume/create", Name="name", Node="node")
 def create(answer: answers.VolumeItem) -> str:
-    return f"{answer['Name']} is on {answer['Node']}; {DMS} volume sync FOLDER {answer['Name']} fills it"
+    return f"{answer['Name']} is on {answer['Node']}; {DMS} volumes sync FOLDER {answer['Name']} fills it"
 
 
 @cli_command(
     "sync",
-    help="Bring the files of a folder into a volume: FOLDER NAME, or back: NAME ./FOLDER. Only what differs travels, "
-    "so the same command goes on after a break. NAME:/PATH is a folder in the volume. A missing volume is created.",
+    help="Bring the files of a folder into a volume: FOLDER NAME, or back: NAME ./FOLDER. "
+    "Only differences are transferred, so the same command resumes an interrupted sync. "
+    "NAME:/PATH is a folder in the volume. A missing volume is created.",
     group=volume,
 )
 @click.argument("source")
@@ -129,7 +130,7 @@ def _parse_endpoints(source: str, target: str) -> SyncEndpoints:
     if name.startswith((".", "/")) or not name:
         raise click.UsageError("one side must be a volume: FOLDER NAME, or NAME ./FOLDER")
     if uploads and not Path(folder).is_dir():
-        back = f"; the way back is {DMS} volume sync {source} ./{target}" if "/" not in source else ""
+        back = f"; the way back is {DMS} volumes sync {source} ./{target}" if "/" not in source else ""
         raise click.UsageError(f"{folder} is no folder{back}")
     return SyncEndpoints(Path(folder).absolute(), folder, name, path or "/", uploads)
 

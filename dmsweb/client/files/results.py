@@ -121,7 +121,7 @@ class ResultsDownloader:
         self._left_on_site |= bool(left.retained_paths)
         for place in dict.fromkeys(places):
             self._session.output.log(
-                f"the site keeps them: {DMS} cp {shlex.quote(f'{deployment[:8]}:{place}')} PLACE"
+                f"the site keeps them: {DMS} deployments cp {shlex.quote(f'{deployment[:8]}:{place}')} PLACE"
             )
         return not self.problems
 

@@ -73,7 +73,7 @@ def _report_translation(
                 Reason("compose", problem.message, _format_location(name, problem), hint=problem.hint)
                 for problem in translation.errors
             ),
-            hint=f"{DMS} translate {name} shows every detail",
+            hint=f"{DMS} deployments translate {name} shows every detail",
         )
     differs = list_compose_differences(translation)
     for places, message in _group_by_message(name, differs):

@@ -157,6 +157,6 @@ def _require_within_size_limit(path: Path, name: str) -> None:
             "files_too_large",
             f"{name} has {size // MIB} MiB in {count} files; {max_bytes // MIB} MiB in {NUMBERS.files_max_count} files "
             "can travel with a compose file",
-            hint=f"{DMS} volume sync FOLDER NAME brings it into a volume, which you mount in its place; "
+            hint=f"{DMS} volumes sync FOLDER NAME brings it into a volume, which you mount in its place; "
             "DMS_FILES_BESIDE_MAX_BYTES changes the limit",
         )

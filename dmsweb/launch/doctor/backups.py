@@ -25,5 +25,5 @@ def check_backup_status(response: Mapping[str, Any] | None) -> CheckResult:
         return CheckResult(NAME, False, "restic is not installed", COST, "apt-get install restic")
     if response is None:
         return CheckResult(NAME, True, "restic is installed; a running site tells more")
-    hint = f"see {DMS} backups status" if "Settings" in response else f"{DMS} backups set ADDRESS"
+    hint = f"see {DMS} site backups status" if "Settings" in response else f"{DMS} site backups set ADDRESS"
     return CheckResult(NAME, False, response["Trouble"], COST, hint)

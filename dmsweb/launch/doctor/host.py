@@ -154,7 +154,7 @@ def check_priority(home: Home) -> CheckResult:
         )
     if not home.is_service_home:
         return CheckResult(
-            "priority", True, f"{memory}; only `{DMS} install` may set weights for processor and disk"
+            "priority", True, f"{memory}; only `{DMS} site install` may set weights for processor and disk"
         )
     return CheckResult("priority", True, f"{memory}; the site and the engine get processor and disk first")
 

@@ -13,5 +13,5 @@ def check_host_redundancy(response: answers.HostsResponse) -> list[CheckResult]:
         name, risks = f"host {host['Name']}", host["Risks"]
         cost = f"if {host['Name']} is lost, the site stops or loses data"
         checks += [CheckResult(name, False, risk["Text"], cost, risk["Hint"]) for risk in risks]
-        checks += [] if risks else [CheckResult(name, True, "the site would outlive its loss")]
+        checks += [] if risks else [CheckResult(name, True, "the site would survive its loss")]
     return checks

@@ -98,7 +98,9 @@ def upgrade(report: Callable[[str], None]) -> dict[str, Any]:
     text = places.UNIT.read_text() if places.UNIT.exists() else ""
     line = next((line for line in text.splitlines() if line.startswith("ExecStart=")), "")
     if not line or release.find_current() is None:
-        raise Refusal("not_installed", "no service is installed here", status=404, hint=f"sudo {DMS} install")
+        raise Refusal(
+            "not_installed", "no service is installed here", status=404, hint=f"sudo {DMS} site install"
+        )
     before, folder = release.find_current(), _copy_release(report)
     if folder == before:
         raise Refusal(
@@ -177,7 +179,9 @@ def _delete(folder: Path) -> None:
 
 def _require_root_and_systemd() -> None:
     if os.geteuid():
-        raise Refusal("needs_root", "a service can only be installed by root", hint=f"sudo {DMS} install")
+        raise Refusal(
+            "needs_root", "a service can only be installed by root", hint=f"sudo {DMS} site install"
+        )
     unit.require_systemd()
 
 
@@ -220,7 +224,7 @@ def _install_worker_node(
             "home_in_use",
             f"{places.HOME.root} has the data of a site, and a further machine of another site needs none",
             status=409,
-            hint=f"sudo {DMS} uninstall --purge deletes it; sudo {DMS} backup FILE saves it before",
+            hint=f"sudo {DMS} site uninstall --purge deletes it; sudo {DMS} site backup FILE saves it before",
         )
     places.HOME.create()
     site = redeem_worker_invitation(options.link, report, places.HOME)
@@ -288,6 +292,7 @@ def _leave_site() -> bool:
             "cannot_leave",
             f"this node cannot leave its site: {problem['detail']}",
             status=409,
-            hint=problem.get("hint") or f"{DMS} drain --node NAME --stop at the host node ends its work",
+            hint=problem.get("hint")
+            or f"{DMS} machines drain --node NAME --stop at the host node ends its work",
         )
     return True

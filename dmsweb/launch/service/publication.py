@@ -154,7 +154,7 @@ def _verify_signature(signer: str, text: bytes, signature: bytes) -> None:
         raise Refusal(
             "untrusted_release",
             "the release in the site's database is not signed by root of the host node that this machine joined",
-            hint="compare the site's database with its host node; then join again: dms install --join LINK",
+            hint="compare the site's database with its host node; then join again: dms site install --join LINK",
         )
 
 

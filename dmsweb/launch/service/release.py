@@ -152,7 +152,8 @@ def _locate_shared_python() -> str:
     raise Refusal(
         "no_python",
         f"the service's user cannot run {os.path.realpath(sys.executable)}, which runs this command",
-        hint=f"run it with a Python for everybody: in a checkout, remove .venv and call /usr/bin/{name} dms install",
+        hint="run it with a Python for everybody: in a checkout, "
+        f"remove .venv and call /usr/bin/{name} dms site install",
     )
 
 

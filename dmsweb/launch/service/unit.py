@@ -21,7 +21,7 @@ SUBGROUPS = 254
 # A container has at most 100 for each core that it reserves.
 WEIGHT = 2_000
 TEXT = """\
-# Written by `dms install`. Settings are in {settings}.
+# Written by `dms site install`. Settings are in {settings}.
 [Unit]
 Description=dmsweb {what}
 After=network-online.target docker.service postgresql.service
@@ -70,7 +70,7 @@ def require_systemd() -> None:
         raise Refusal(
             "no_systemd",
             "this machine was not started by systemd, so there is nothing that could run a service",
-            hint="in a container or with another init system, run `dms up` or `dms worker` instead",
+            hint="in a container or with another init system, run `dms up` or `dms machines worker` instead",
         )
 
 

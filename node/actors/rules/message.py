@@ -55,7 +55,7 @@ class Message(BaseModel):
 
 
 class Empty(Message):
-    """A request without members."""
+    """A request without fields."""
 
 
 class OnNode(Message):

@@ -111,11 +111,11 @@ def _describe_known_fields(kind: type[BaseModel], place: Sequence[int | str]) ->
                 break
     field_names = ", ".join(sorted(field.alias or name for name, field in kind.model_fields.items()))
     if not field_names:
-        return "this request has no members"
+        return "this request has no fields"
     return (
-        f"known members of {'.'.join(map(str, place))}: {field_names}"
+        f"known fields of {'.'.join(map(str, place))}: {field_names}"
         if place
-        else f"known members: {field_names}"
+        else f"known fields: {field_names}"
     )
 
 

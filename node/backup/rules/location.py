@@ -63,7 +63,7 @@ class RepositoryLocation:
             raise build_backup_setting_refusal(
                 "key",
                 "the repository's key is missing",
-                f"give it as one line of text, as with {DMS} restore ADDRESS --key-file FILE",
+                f"give it as one line of text, as with {DMS} site restore ADDRESS --key-file FILE",
             )
         self.validate_s3()
         if address.kind is RepositoryKind.SFTP:

@@ -56,7 +56,7 @@ def select_site_snapshot(snapshots: Sequence[ListedSnapshot], id_prefix: str = "
     Raises Refusal if that is unclear.
     """
     matches = [snapshot for snapshot in snapshots if snapshot.is_site() and snapshot.id.startswith(id_prefix)]
-    hint = f"{DMS} restore ADDRESS --list shows the backups, and --snapshot chooses one"
+    hint = f"{DMS} site restore ADDRESS --list shows the backups, and --snapshot chooses one"
     if not matches:
         which = f" whose id begins with {id_prefix[:64]!r}" if id_prefix else ""
         raise Refusal("not_found", f"the repository has no backup of a site{which}", status=404, hint=hint)

@@ -46,7 +46,7 @@ class CapCheckRequest(Message):
 
 
 class CapCheckResponse(Message):
-    """The answer: with the chain that allows it, or with what is missing and the commands that add it."""
+    """The response: with the chain that allows it, or with what is missing and the commands that add it."""
 
     allowed: bool = Field(alias="Allowed")
     why: str = Field(alias="Why")
@@ -132,18 +132,20 @@ def _query_remote_site(
     except Refusal as refusal:
         refused_remotely = isinstance(refusal, RefusedThere) and refusal.members["signed"]
         if refused_remotely and refusal.code == "peer_blocked":
-            unblock = f"at {on}: {DMS} peers unblock {who}"
+            unblock = f"at {on}: {DMS} machines peers unblock {who}"
             return AccessCheckResult(
                 False, refusal.detail, missing="the removal of the block there", commands=(unblock,)
             )
         if refused_remotely and refusal.code == PEER_ENDED_CODE:
-            rejoin_commands = (f"at {on}: {DMS} invite", f"here: {DMS} join LINK")
+            rejoin_commands = (f"at {on}: {DMS} machines invite", f"here: {DMS} machines join LINK")
             return AccessCheckResult(
                 False, refusal.detail, missing="a new invitation", commands=rejoin_commands
             )
         may_not_ask = refused_remotely and refusal.members.get("capability") == CHECK
         grant_commands = (
-            (f"or, so that it may answer, at {on}: {DMS} cap grant {who} {CHECK}",) if may_not_ask else ()
+            (f"or, so that it may answer, at {on}: {DMS} people cap grant {who} {CHECK}",)
+            if may_not_ask
+            else ()
         )
         return _mark_unconfirmed(verdict, refusal.detail, grant_commands)
     if not isinstance(response, dict) or not isinstance(response.get("Allowed"), bool):
@@ -152,7 +154,7 @@ def _query_remote_site(
     reason = f"{on} says: {str(response.get('Why', ''))[:REMOTE_REASON_MAX_CHARS]}"
     if not response["Allowed"]:
         missing = verdict.missing or f"a delegation of {can} to {who} that {on} still accepts"
-        commands = verdict.commands or (f"at {on}: {DMS} cap grant {who} {can}",)
+        commands = verdict.commands or (f"at {on}: {DMS} people cap grant {who} {can}",)
         return AccessCheckResult(False, reason, missing=missing, commands=commands)
     used = next((token for token in offered if token.key in _list_chain_keys(response.get("Chain"))), None)
     return AccessCheckResult(True, reason, tuple(used.iter_chain()) if used else ())
@@ -181,7 +183,7 @@ class Inspected(Message):
     """One token with the links of its chain, from the token itself to the root."""
 
     links: list[Shaped[LinkDocument]] = Field(
-        alias="Links", description="Each link, with its faults if it is not valid."
+        alias="Links", description="Each link, with its errors if it is not valid."
     )
     holds: bool = Field(alias="Holds", description="Whether every link is valid here and now.")
 

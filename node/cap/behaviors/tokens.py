@@ -186,7 +186,7 @@ def cap_anchor(call: Call, request: CapAnchorRequest) -> CapAnchorResponse:
             "root_not_by_message",
             "a message cannot add a root, because a root may do everything here",
             status=403,
-            hint=f"on the machine itself: {DMS} cap anchor --root DID",
+            hint=f"on the machine itself: {DMS} people cap anchor --root DID",
             reasons=(Reason("root_not_by_message", "must be empty", "Root"),),
         )
     return _anchor_tokens(
@@ -363,7 +363,7 @@ def validate_key_did(did: str, field: str = "Who") -> None:
     try:
         decode_did_key(did)
     except InvalidDidError as error:
-        hint = f"`{DMS} key did NAME` prints one"
+        hint = f"`{DMS} people key did NAME` prints one"
         reason = Reason("invalid_did", error.detail, field, hint=hint)
         raise Refusal("invalid_did", error.detail, hint=hint, reasons=(reason,)) from None
 
@@ -373,7 +373,9 @@ def get_issued_token_row(number: int, key: str) -> TokenRow:
     row = (select_token_by_key(key) if key else TokenRow.objects.filter(pk=number)).first()
     if row is None:
         refusal = not_found("token", key or str(number))
-        refusal.hint = f"`{DMS} cap list` shows the tokens of this node; only the issuer can revoke a token"
+        refusal.hint = (
+            f"`{DMS} people cap list` shows the tokens of this node; only the issuer can revoke a token"
+        )
         raise refusal
     return row
 

@@ -303,7 +303,7 @@ def _read_hours(value: Any) -> Hours:
     valid_spans: list[Span] = []
     for index, span in enumerate(spans):
         if not isinstance(span, Mapping) or set(span) - {"days", "from", "to"}:
-            raise InvalidSettingError(f"open[{index}] may have the members days, from and to")
+            raise InvalidSettingError(f"open[{index}] may have the fields days, from and to")
         days = span.get("days", list(DAYS))
         if not isinstance(days, list) or not days or any(day not in DAYS for day in days):
             raise InvalidSettingError(f"open[{index}].days must be a list of some of {', '.join(DAYS)}")

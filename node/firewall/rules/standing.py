@@ -9,12 +9,12 @@ from typing import Any, Final
 
 from capabilities.rules.product import DMS
 
-ACCEPT: Final = f"{DMS} firewall accept --guests-reach-everything"
+ACCEPT: Final = f"{DMS} machines firewall accept --guests-reach-everything"
 COVER: Final = "work that began without the firewall gets it after it has been stopped and started again"
 
 
 class State(StrEnum):
-    """The result of the node's last proof."""
+    """The result of the node's last firewall test."""
 
     UNPROVED = "unproved"
     HOLDS = "holds"
@@ -76,7 +76,7 @@ class FirewallStatus:
         if self.state is State.FAILS:
             return f"the firewall does not hold: {self.detail}"
         return {
-            State.UNPROVED: "the node has not proved its firewall yet",
+            State.UNPROVED: "the node has not tested its firewall yet",
             State.HOLDS: "the firewall holds",
             State.OFF: "the firewall is off (DMS_FIREWALL)",
         }[self.state]

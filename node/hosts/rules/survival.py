@@ -63,7 +63,10 @@ def list_host_loss_risks(
     risks = list(_list_database_risks(lost, hosts, others, database))
     if not others:
         risks.insert(
-            0, HostLossRisk("no other host runs", f"start another one, or add one with {DMS} invite --host")
+            0,
+            HostLossRisk(
+                "no other host runs", f"start another one, or add one with {DMS} machines invite --host"
+            ),
         )
     for dependency in dependencies:
         if dependency.on_own_disk:

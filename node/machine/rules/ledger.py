@@ -39,9 +39,9 @@ _WHOLE_GPU_WEIGHT: Final = 1 << 62
 UNITS: Final = ("cpu_centicores", "ram_bytes", "disk_bytes")
 # These hold disk space without a reservation. Each comes with the command that shows it.
 STORED: Final = {
-    "volumes": f"{DMS} volume list",
-    "images": f"{DMS} image list",
-    "kept_containers": f"{DMS} get allocations --sort=-kept_bytes",
+    "volumes": f"{DMS} volumes list",
+    "images": f"{DMS} machines image list",
+    "kept_containers": f"{DMS} deployments get allocations --sort=-kept_bytes",
 }
 
 
@@ -465,5 +465,5 @@ def build_not_onboarded_refusal() -> Refusal:
         "not_onboarded",
         "machine is not onboarded",
         status=409,
-        hint=f"{DMS} onboard offers half of its cores and memory; --cpu, --ram and --disk set other amounts",
+        hint=f"{DMS} machines onboard offers half of its cores and memory; --cpu, --ram and --disk set other amounts",
     )

@@ -171,7 +171,7 @@ def list_draining_reasons(node: Node) -> tuple[Reason, ...]:
             + (f": {node.drain_reason}" if node.drain_reason else ""),
             needed="a node that accepts work",
             available=f"{node.name} is being drained",
-            hint=f"wait in the queue (--queue), or ask the node's owner to end the drain: {DMS} drain --off",
+            hint=f"wait in the queue (--queue), or ask the node's owner to end the drain: {DMS} machines drain --off",
         ),
     )
 
@@ -288,7 +288,7 @@ def allocate_reservation(allocation_id: str, *, now: datetime | None = None) -> 
         if lenders := _list_active_lenders(reservation, now):
             raise Refusal(
                 "room_borrowed",
-                f"{allocation_id} cannot start: {', '.join(lenders)} still holds its room",
+                f"{allocation_id} cannot start: {', '.join(lenders)} still holds its capacity",
                 status=409,
                 hint="start it when what it replaces has ended",
             )

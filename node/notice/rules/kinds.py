@@ -83,7 +83,9 @@ NOTICE_KIND_INFO: Final[Mapping[Kind, NoticeKindInfo]] = {
     Kind.DISK_FULL: NoticeKindInfo("A disk is nearly full", "database", "orange", operators=True),
     Kind.GPU_FAULTY: NoticeKindInfo("A GPU is faulty", "cpu", "red", operators=True),
     Kind.FIREWALL_DOWN: NoticeKindInfo("A firewall is down", "shield-lock", "red", operators=True),
-    Kind.BACKUP_FAILED: NoticeKindInfo("A backup or its proof has failed", "archive", "red", operators=True),
+    Kind.BACKUP_FAILED: NoticeKindInfo(
+        "A backup or its restore test has failed", "archive", "red", operators=True
+    ),
     Kind.EXPIRING: NoticeKindInfo(
         "A certificate or grant is about to end", "certificate", "orange", operators=True
     ),

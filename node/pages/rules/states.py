@@ -97,7 +97,7 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Used by its owner", "clock", "orange", ("used_by_owner",)),
     ("Faulty", "circle-x", "red", ()),
     # Firewalls.
-    ("Not proved yet", "clock", "grey", ("unproved",)),
+    ("Not tested yet", "clock", "grey", ("unproved",)),
     ("Holds", "circle-check", "green", ()),
     ("Does not hold", "circle-x", "red", ("fails",)),
     ("Off", "circle-dashed", "grey", ()),

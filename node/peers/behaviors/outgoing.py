@@ -83,7 +83,7 @@ def require_known_peer(name: str) -> Peer:
     if site := find_site(name):
         return site
     detail = f"no site {name[:200]!r} is known here"
-    raise Refusal("not_found", detail, status=404, hint=f"{DMS} peers list shows their DIDs")
+    raise Refusal("not_found", detail, status=404, hint=f"{DMS} machines peers list shows their DIDs")
 
 
 @behavior(
@@ -145,7 +145,7 @@ def _get_outgoing(pk: int) -> Outgoing:
             "not_found",
             f"no message {pk} waits here: it has arrived, or was discarded",
             status=404,
-            hint=f"{DMS} peers outgoing lists those that have not",
+            hint=f"{DMS} machines peers outgoing lists those that have not",
         )
     return row
 

@@ -145,7 +145,7 @@ class InvokeRequest(Message):
 
 
 class InvokeResponse(Message):
-    """The verified answer of the other site."""
+    """The verified response of the other site."""
 
     did: str = Field(alias="DID")
     address: str = Field(alias="Address")
@@ -163,7 +163,7 @@ class DeliverRequest(Message):
 
 
 class DeliverResponse(Message):
-    """The answer as it came from the address. The caller verifies it."""
+    """The response as it came from the address. The caller verifies it."""
 
     address: str = Field(alias="Address")
     reply: Any = Field(None, alias="Reply")
@@ -345,7 +345,7 @@ def peers_ping(call: Call, request: PingRequest) -> PingResponse:
     audit="call {Behavior} at another site",
 )
 def peers_invoke(call: Call, request: InvokeRequest) -> InvokeResponse:
-    """Invoke a behavior of another site as this site's node, and return the answer."""
+    """Invoke a behavior of another site as this site's node, and return the response."""
     to = sending.resolve_peer_destination(request.dest)
     response = sending.invoke_peer(to, request.behavior, request.payload, timeout_s=request.timeout_s)
     return InvokeResponse(
@@ -361,7 +361,7 @@ def peers_invoke(call: Call, request: InvokeRequest) -> InvokeResponse:
     audit="deliver a message to another site",
 )
 def peers_deliver(call: Call, request: DeliverRequest) -> DeliverResponse:
-    """Deliver an envelope that is already signed to another site, and return the answer unchanged."""
+    """Deliver an envelope that is already signed to another site, and return the response unchanged."""
     data = request.envelope.encode()
     envelope = Envelope.parse(data)
     if not request.dest and envelope.to == EMPTY:
@@ -383,7 +383,7 @@ def peers_deliver(call: Call, request: DeliverRequest) -> DeliverResponse:
     audit="send {Behavior} to all known sites",
 )
 def peers_broadcast(call: Call, request: BroadcastRequest) -> BroadcastResponse:
-    """Send a broadcast as this site's node to every known site, and return their answers."""
+    """Send a broadcast as this site's node to every known site, and return their responses."""
     replies = broadcasts.broadcast_to_peers(
         request.behavior, request.topic, request.payload, timeout_s=request.timeout_s
     )

@@ -12,7 +12,8 @@ from capabilities.rules.refusal import Reason, Refusal
 
 DeliveryStep = Literal["address", "resolve", "connect", "tls", "protocol", "http", "answer", "clock"]
 HINTS: dict[str, str] = {
-    "address": f"`{DMS} peers list` shows the sites that are known here; `{DMS} join LINK` makes one known",
+    "address": f"`{DMS} machines peers list` shows the sites that are known here; "
+    f"`{DMS} machines join LINK` makes one known",
     "resolve": "check the name in the address",
     "connect": "check that the site is up, that this is its port, and that this machine may connect to it",
     "tls": "its certificate must be the one in its signed record, or else be good for the name in the address; "

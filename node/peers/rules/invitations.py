@@ -38,7 +38,7 @@ _PREFIX = b"dms:invitation:"
 _PROOF = b"dms:join:"
 _FIELDS = frozenset({"v", "did", "name", "at", "key", "exp", "until", "can", "want", "sig", "tls"})
 _LINK_MAX, _PATHS_MAX = 16_384, 32
-HINT = f"copy it whole, from http to the end; {DMS} invite at the other site makes a new one"
+HINT = f"copy it whole, from http to the end; {DMS} machines invite at the other site makes a new one"
 
 # Capabilities that every invitation gives to both sites: say hello, pass on revocations.
 BASE_CAPABILITIES = ("/public", "/broadcast", "/dms/cap/revoke/broadcast")
@@ -183,7 +183,7 @@ class InvitationLink:
                 "invitation_expired",
                 f"the invitation of {self.name or self.did} expired on {format_ns_as_utc(self.expires_ns)}",
                 status=410,
-                hint=f"ask for a new one: {DMS} invite at that site",
+                hint=f"ask for a new one: {DMS} machines invite at that site",
             )
 
 

@@ -14,7 +14,9 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 
 LENGTH_MAX = 500
-HINT = f"write for example /ip4/192.0.2.1/tcp/9000/p2p/12D3KooW..; {DMS} peers self shows a site's own"
+HINT = (
+    f"write for example /ip4/192.0.2.1/tcp/9000/p2p/12D3KooW..; {DMS} machines peers self shows a site's own"
+)
 _PORT = re.compile("[0-9]{1,5}")
 _NAME = re.compile(
     r"[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9])?)*\.?"

@@ -30,7 +30,7 @@ def resolve_did(text: str, *, grants: bool) -> str:
             "not_found",
             f"no account, machine or site is called {text[:200]!r}",
             status=404,
-            hint=f"give a name from `{DMS} user list` or `{DMS} machines`; a DID works, too",
+            hint=f"give a name from `{DMS} people list` or `{DMS} machines`; a DID works, too",
         )
     if grants and site.via not in (Peer.Via.INVITED, Peer.Via.JOINED):
         raise Refusal(

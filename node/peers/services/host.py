@@ -190,5 +190,5 @@ def fetch_p2p_host_table(what: str, default: T) -> T:
 
 
 def _build_no_host_refusal(reason: str) -> Refusal:
-    hint = f"{DMS} doctor says what is missing, {DMS} status shows its state"
+    hint = f"{DMS} doctor says what is missing, {DMS} site status shows its state"
     return Refusal("no_libp2p_host", f"no libp2p host runs here: {reason}", status=409, hint=hint)

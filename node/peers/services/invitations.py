@@ -139,7 +139,7 @@ def withdraw_site_invitation(call: Call, row: Invitation) -> None:
                 "invitation_used",
                 f"the invitation was used on {row.used_at:%Y-%m-%d}",
                 status=409,
-                hint=f"end the agreement with the site: {DMS} peers end {row.used_by}",
+                hint=f"end the agreement with the site: {DMS} machines peers end {row.used_by}",
             )
         record_node_event(call.node, "invitation", f"withdrew an invitation: {row}", actor=call.invoker.did)
 
@@ -201,14 +201,14 @@ def parse_site_invitation(text: str) -> InvitationLink:
             "own_invitation",
             "this is an invitation of this site itself",
             status=409,
-            hint=f"open it at the site that is to join: {DMS} join LINK there",
+            hint=f"open it at the site that is to join: {DMS} machines join LINK there",
         )
     link.require_unexpired(time.time_ns())
     if link.offers == (invitations.WORKER_REDEEM_CAPABILITY,):
         raise Refusal(
             "bad_invitation",
             "this link invites a machine to become a node of that site, and not a site",
-            hint=f"on that machine: {DMS} worker --join LINK",
+            hint=f"on that machine: {DMS} machines worker --join LINK",
         )
     invitations.validate_invitation_paths(link.asks, "Link")
     return link
@@ -222,7 +222,7 @@ def accept_joining_site(call: Call, record_document: Any, token_document: Any, p
             "invitation_unknown",
             "this site has made no such invitation",
             status=404,
-            hint=f"the link may be that of another site; {DMS} invite here creates a new one",
+            hint=f"the link may be that of another site; {DMS} machines invite here creates a new one",
         )
     require_valid_invitation(row)
     record = AddressRecord.parse(record_document, now_ns=time.time_ns())
@@ -239,7 +239,7 @@ def accept_joining_site(call: Call, record_document: Any, token_document: Any, p
             f"this site ended its agreement with {record.did} on {ended:%Y-%m-%d %H:%M} UTC, "
             "after it had made this invitation",
             status=410,
-            hint=f"ask for a new one: {DMS} invite at that site",
+            hint=f"ask for a new one: {DMS} machines invite at that site",
         )
     try:
         is_verified = decode_did_key(record.did).verify(

@@ -107,7 +107,7 @@ def upsert_peer(record: AddressRecord, via: str) -> Peer:
                 "too_many_peers",
                 f"this site already knows {NUMBERS.peers_max} other sites",
                 status=409,
-                hint=f"end the agreement with some of them: {DMS} peers end DID",
+                hint=f"end the agreement with some of them: {DMS} machines peers end DID",
             )
         peer, _ = Peer.objects.get_or_create(did=record.did, defaults={"via": via})
     values: dict[str, object] = {}

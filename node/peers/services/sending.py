@@ -102,7 +102,7 @@ def resolve_peer_destination(text: str) -> Destination:
         raise Refusal(
             "bad_destination",
             f"{text[:200]!r} is neither a known site nor a DID nor an address: {error}",
-            hint=f"{DMS} peers list shows the known sites; an address begins with https:// or http://",
+            hint=f"{DMS} machines peers list shows the known sites; an address begins with https:// or http://",
         ) from None
     if handle.public_key == get_local_actor().handle.public_key:
         return Destination(handle, ("local",))

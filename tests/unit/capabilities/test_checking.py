@@ -37,8 +37,8 @@ def test_denial_names_missing_grant_and_command_to_add_it() -> None:
     assert "covers only /public" in answer.why
     assert DIDS["org"] in answer.missing
     assert answer.commands == (
-        f"here: ./dms cap grant {DIDS['bob']} /dms/node",
-        f"at the site of {DIDS['org']}: ./dms cap grant {DIDS['bob']} /dms/node",
+        f"here: ./dms people cap grant {DIDS['bob']} /dms/node",
+        f"at the site of {DIDS['org']}: ./dms people cap grant {DIDS['bob']} /dms/node",
     )
     # A person whom a require anchor names needs only their own signature.
     assert access_check.check_local_access(state, DIDS["org"], "/dms/node", [], NOW).allowed
@@ -80,7 +80,7 @@ def test_remote_access_is_certain_only_for_tokens_issued_by_target() -> None:
     assert access_check.check_remote_access(state, DIDS["node"], "/dms", DIDS["node"], [], NOW).allowed
     # An invitation would give it to the site, and not to somebody else.
     assert (
-        "./dms cap grant"
+        "./dms people cap grant"
         in access_check.check_remote_access(state, DIDS["eve"], "/dms", DIDS["node"], [], NOW).commands[0]
     )
 

@@ -46,7 +46,7 @@ def test_a_full_disk_says_which_what_is_needed_and_what_to_do(tmp_path: Path) ->
         assert found is not None and (found.code, found.status) == ("disk_full", 507)
         assert found.detail.startswith(f"the disk that holds {tmp_path}")
         assert "MiB are free, 200 MiB are needed" in found.detail
-        assert "make 200 MiB of room there" in found.hint
+        assert "free 200 MiB there" in found.hint
 
 
 @pytest.mark.parametrize(

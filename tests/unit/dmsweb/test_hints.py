@@ -15,6 +15,7 @@ import pytest
 from dmsweb.cli.help.table import COMMANDS, NOUNS
 from dmsweb.cli.main import cli
 from tests.support.require import ROOT
+from tests.support.spelling import list_misspelled_commands
 
 pytestmark = pytest.mark.slow
 
@@ -39,7 +40,7 @@ OF_ANOTHER = {
 def texts(path: Path) -> Iterator[str]:
     """Yield every text in a Python file, with a hole where something is filled in."""
     source = path.read_text()
-    if "{DMS} " not in source and " --" not in source:
+    if not any(mark in source for mark in ("{DMS} ", "sudo dms ", "`dms ", " --")):
         return
     tree = ast.parse(source)
     pieces = {id(part) for node in ast.walk(tree) if isinstance(node, ast.JoinedStr) for part in node.values}
@@ -118,6 +119,26 @@ def test_every_command_that_is_named_exists() -> None:
     assert len(named) > 150
     wrong = [f"{path}: ./dms {words}: {reason}" for path, words in sorted(named) if (reason := fault(words))]
     assert not wrong, "\n".join(wrong)
+
+
+def test_every_command_is_spelled_as_the_help_teaches_it() -> None:
+    wrong = [
+        f"{path}: {correction}" for path, text in said() for correction in list_misspelled_commands(text)
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
+@pytest.mark.parametrize(
+    ("text", "corrections"),
+    [
+        ("run ./dms onboard, then ./dms deploy", ["write `machines onboard` for `onboard`"]),
+        ("sudo dms --home /srv user list", ["write `people` for `user`"]),
+        ("`dms shutdown web`", ["write `stop` for `shutdown`"]),
+        ("./dms machines onboard uses the dms key", []),
+    ],
+)
+def test_a_misspelled_command_is_found(text: str, corrections: list[str]) -> None:
+    assert list_misspelled_commands(text) == corrections
 
 
 def test_every_option_that_a_hint_names_alone_is_one_of_its_verb() -> None:

@@ -68,7 +68,7 @@ def test_waiting_is_advised_only_for_a_machine_that_is_large_enough(people) -> N
     assert hints == {
         "ask for 0.2 cores or less, or wait until more is free",
         "this machine is too small: ask for 1 core or less",
-        "ask for less, or add a larger machine, or wait for room with ./dms deploy --queue",
+        "ask for less, or add a larger machine, or wait for capacity with ./dms deploy --queue",
     }
 
 

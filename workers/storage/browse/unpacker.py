@@ -279,7 +279,7 @@ class Unpacker:
         if self._rules.spares_disk and (disk := os.fstatvfs(arrival.folder)).f_blocks:
             free = disk.f_bavail * disk.f_frsize - min(disk.f_blocks * disk.f_frsize // 100, SPARE_MAX_BYTES)
             if size > free:
-                detail = f"it has {size:,} bytes, and the disk has room for {max(free, 0):,}"
+                detail = f"it has {size:,} bytes, and the disk has space for {max(free, 0):,}"
                 raise FileOperationError(
                     "no_room", f"{format_file_name(arrival.name)} does not fit: {detail}"
                 )

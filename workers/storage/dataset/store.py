@@ -154,7 +154,7 @@ def require_original_store(digest: str) -> DatasetStore:
     for did in DatasetVersion.objects.filter(digest=digest).values_list("dataset__owner__did", flat=True):
         if (store := DatasetStore.for_originals(did)).has_bundle(digest):
             return store
-    hint = f"its owner can publish it again: {DMS} volume publish NAME"
+    hint = f"its owner can publish it again: {DMS} volumes publish NAME"
     raise Refusal(
         "files_missing", "the host node no longer has the files of the dataset", status=409, hint=hint
     )

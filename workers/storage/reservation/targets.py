@@ -85,7 +85,9 @@ class UploadTarget:
         limits = [NO_LIMIT, *self._read_offer_limit(usage)]
         for writer, used in usage.items():
             left = max(0, _subtract_headroom(compute_allocation_limits(writer).disk_bytes) - used)
-            reason = f"the disk limit of {writer} leaves room for {format_byte_size(left)}; {DISK_LIMIT_HINT}"
+            reason = (
+                f"the disk limit of {writer} leaves space for {format_byte_size(left)}; {DISK_LIMIT_HINT}"
+            )
             limits.append(DiskLimit(left, reason, f"allocation:{writer.pk}"))
         if volume := self._load_volume():
             if not usage:
@@ -96,7 +98,7 @@ class UploadTarget:
                 )
             ) is not None:
                 left = max(0, free - NUMBERS.home_min_free_bytes)
-                reason = f"the disk of {self.node.name} has room for {format_byte_size(left)}"
+                reason = f"the disk of {self.node.name} has space for {format_byte_size(left)}"
                 limits.append(DiskLimit(left, reason, f"disk:{self.node.pk}"))
         return limits
 
@@ -112,7 +114,7 @@ class UploadTarget:
         used = sum(usage[row] if row in usage else _read_last_sample(row) for row in running)
         promised = min((writer.resources.disk_bytes - size for writer, size in usage.items()), default=0)
         left = max(0, promised, _subtract_headroom(compute_offered_disk(ledger(self.node))) - used)
-        reason = f"the work on {self.node.name} leaves room for {format_byte_size(left)}"
+        reason = f"the work on {self.node.name} leaves space for {format_byte_size(left)}"
         yield DiskLimit(left, reason, f"offer:{self.node.pk}")
 
     def _load_volume(self) -> Volume | None:

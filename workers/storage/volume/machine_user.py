@@ -1,6 +1,6 @@
 """The user of the machine as whom a container writes to folders of the machine.
 
-An administrator can name a user of the machines in a person's account (`./dms user machine-user`). The containers of
+An administrator can name a user of the machines in a person's account (`./dms people machine-user`). The containers of
 this person that mount a folder of the machine then run as that user. Without this, most images write there as root.
 """
 
@@ -40,8 +40,8 @@ def apply_machine_user(workload: Runs, allocation: Allocation, mounts: Iterable[
         return workload
     if account.pw_uid == 0:
         detail = (
-            f"the account of {allocation.owner} names the user {name}, who is root on {allocation.node.name}, and "
-            f"{folders[0].source} is a folder of the machine; choose another: {DMS} user machine-user"
+            f"the account of {allocation.owner} names the user {name}, who is root on {allocation.node.name}, "
+            f"and {folders[0].source} is a folder of the machine; choose another: {DMS} people machine-user"
         )
         raise ExecutorError(Cause.CONFINEMENT, detail)
     return replace(workload, user=f"{account.pw_uid}:{account.pw_gid}")

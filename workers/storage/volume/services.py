@@ -191,7 +191,7 @@ def describe_missing_volume_wait(allocation: Allocation) -> str:
     for row, name in _list_needed_volumes(allocation, incoming=False):
         if not os.path.lexists(get_volume_folder(settings.DMS_HOME.root, row.folder, row.name)):
             mark_volume_missing(row, timezone.now())
-            return f"a volume's files are gone: restore them, or {DMS} volume delete {name}"
+            return f"a volume's files are gone: restore them, or {DMS} volumes delete {name}"
         mark_volume_present(row)
     return ""
 

@@ -129,7 +129,7 @@ def service_token_revoke(call: Call, request: ServiceTokenRevokeRequest) -> Serv
             "no_such_token",
             f"{deployment} has no token with this key that you may revoke",
             status=409,
-            hint=f"{DMS} service-token list {deployment.pk[:8]} shows the keys",
+            hint=f"{DMS} deployments service-token list {deployment.pk[:8]} shows the keys",
         )
     revoke_service_tokens(rows.filter(key=request.key))
     return ServiceTokens(tokens=[_build_token_entry(row) for row in rows])

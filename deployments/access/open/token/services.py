@@ -49,7 +49,7 @@ def create_service_token(
             "too_many_tokens",
             f"you have {TOKENS_MAX} tokens for {deployment}",
             status=409,
-            hint=f"{DMS} service-token list {deployment.pk[:8]} shows them; revoke one",
+            hint=f"{DMS} deployments service-token list {deployment.pk[:8]} shows them; revoke one",
         )
     text = TOKEN_PREFIX + secrets.token_hex(32)
     row = ServiceToken.objects.create(

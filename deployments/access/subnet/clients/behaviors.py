@@ -131,7 +131,12 @@ def client_ended(call: Call, request: ClientEndRequest) -> Clients:
     matches = matches or [row for row in rows if row.name == request.client]
     if not matches:
         text = f"{deployment.name} has no computer of this id or name that you may disconnect"
-        raise Refusal("no_such_client", text, status=409, hint=f"{DMS} subnet {deployment.pk[:8]} lists them")
+        raise Refusal(
+            "no_such_client",
+            text,
+            status=409,
+            hint=f"{DMS} deployments subnet {deployment.pk[:8]} lists them",
+        )
     if len(matches) > 1:
         hint = f"give the id: {', '.join(f'{row.pk} ({row.identity})' for row in matches)}"
         raise Refusal("ambiguous", f"{len(matches)} computers have this name", status=409, hint=hint)

@@ -118,7 +118,7 @@ def find_network_refusal(deployment: Deployment) -> Refusal | None:
         return Refusal("no_network", text, status=409, hint=hint)
     if not deployment.orchestrator.router_engine:
         text = f"computers join through {deployment.orchestrator.name}, which cannot run a router"
-        hint = f"{DMS} doctor says there what it lacks; {DMS} forward reaches a TCP port without a router"
+        hint = f"{DMS} doctor says there what it lacks; {DMS} deployments forward reaches a TCP port without a router"
         return Refusal("no_network", text, status=409, hint=hint)
     return None
 
@@ -132,7 +132,7 @@ def _require_client_slot(deployment: Deployment, person: Identity, public_key: s
     if public_key in routers or rows.filter(public_key=public_key).exists():
         text = f"PublicKey: this key is in the network of {deployment.name} already"
         raise Refusal("key_in_use", text, status=409, hint="make a new key for each computer")
-    hint = f"{DMS} subnet {deployment.pk[:8]} lists them; disconnect one"
+    hint = f"{DMS} deployments subnet {deployment.pk[:8]} lists them; disconnect one"
     if rows.filter(identity=person).count() >= PER_PERSON_MAX:
         text = f"you have {PER_PERSON_MAX} computers in the network of {deployment.name}"
         raise Refusal("too_many_clients", text, status=409, hint=hint)

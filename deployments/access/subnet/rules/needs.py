@@ -70,7 +70,7 @@ def explain_excluded_machines(
             )
         elif admitted >= max_members:
             reasons[candidate.id] = (
-                f"the network has no room for {candidate.name}: {MEMBERS_MAX} members are the most"
+                f"the network has no address left for {candidate.name}: {MEMBERS_MAX} members are the maximum"
             )
         else:
             engines[candidate.engine] = candidate.name

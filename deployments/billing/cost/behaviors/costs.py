@@ -138,7 +138,7 @@ def _resolve_budget_holder(name: str) -> Identity | Team:
     organisation, slash, team = name.partition("/")
     if not slash:
         return resolve_identity(
-            name, f"give an account's name, or ORGANISATION/TEAM; {DMS} user list shows the names"
+            name, f"give an account's name, or ORGANISATION/TEAM; {DMS} people list shows the names"
         )
     # An operator need not be a member.
     if team_row := Team.objects.filter(organisation__name=organisation, name=team).first():

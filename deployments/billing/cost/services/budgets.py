@@ -143,7 +143,9 @@ def require_budget(
     Only then is `is_free` asked whether the work stays on this site, where it costs nothing.
     """
     budgets = Budget.objects.filter(Q(identity=owner) | Q(team=team_id) if team_id else Q(identity=owner))
-    hint = f"use only this site's machines (--own-machines), or ask an operator for more: {DMS} budget set"
+    hint = (
+        f"use only this site's machines (--own-machines), or ask an operator for more: {DMS} costs budget set"
+    )
     reasons = tuple(
         Reason("budget", f"the budget is used up: {usage.words}", hint=hint)
         for usage in compute_budget_usage(budgets, now)

@@ -70,7 +70,7 @@ def require_contract(identity: Identity, text: str) -> Contract:
     matches = list(rows[:2]) if len(start) >= ID_MIN else []
     if len(matches) != 1:
         refusal = not_found("contract", text[:100])
-        refusal.hint = f"give its DID, or the beginning of its id as {DMS} contract list shows it"
+        refusal.hint = f"give its DID, or the beginning of its id as {DMS} costs contract list shows it"
         raise refusal
     return matches[0]
 

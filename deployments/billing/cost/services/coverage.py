@@ -19,7 +19,7 @@ from node.machine.rules.resources import Resources
 from node.machine.rules.succession import NO_PREDECESSORS, Predecessors
 from node.peers.selectors.names import get_site_name
 
-LIST_HINT = f"{DMS} contract list shows the contracts of this site"
+LIST_HINT = f"{DMS} costs contract list shows the contracts of this site"
 
 
 def describe_contract_shortage(

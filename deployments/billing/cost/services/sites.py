@@ -28,7 +28,9 @@ def require_known_site(text: str) -> Peer:
     if site := find_site(text):
         return site
     detail = f"no other site is called {text!r}"
-    raise Refusal("not_found", detail, status=404, hint=f"give its DID, which {DMS} peers list shows")
+    raise Refusal(
+        "not_found", detail, status=404, hint=f"give its DID, which {DMS} machines peers list shows"
+    )
 
 
 def resolve_site_did(text: str) -> str:

@@ -66,7 +66,7 @@ def require_statement(text: str) -> Statement:
     matches = list(Statement.objects.filter(pk__startswith=text)[:2]) if len(text) >= ID_MIN else []
     if len(matches) != 1:
         refusal = not_found("statement", text[:40])
-        refusal.hint = f"{DMS} statement list shows their ids"
+        refusal.hint = f"{DMS} costs list shows their ids"
         raise refusal
     return matches[0]
 

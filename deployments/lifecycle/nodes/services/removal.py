@@ -111,5 +111,6 @@ def _require_removable(node: Node, call: Call) -> None:
             "node_is_there",
             f"the worker of {node.name} runs",
             status=409,
-            hint=f"drain it with {DMS} drain --node NAME, then run {DMS} worker leave on that machine",
+            hint=f"drain it with {DMS} machines drain --node NAME, "
+            f"then run {DMS} machines worker leave on that machine",
         )

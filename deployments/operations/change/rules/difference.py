@@ -17,7 +17,7 @@ from node.machine.rules.binding import format_port_binding
 
 
 class Fate(StrEnum):
-    """The effect of a version on an allocation. One that stays keeps its instance, whatever members it gets."""
+    """The effect of a version on an allocation. One that stays keeps its instance, whatever fields it gets."""
 
     STAYS = "stays"
     CHANGES = "changes"
@@ -29,7 +29,7 @@ class Fate(StrEnum):
 class Item:
     """One allocation of either version.
 
-    `causes` are changes that no member shows. `gap` says why it is down for a moment, and `hint` how to avoid that.
+    `causes` are changes that no field shows. `gap` says why it is down for a moment, and `hint` how to avoid that.
     """
 
     name: str
@@ -42,7 +42,7 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """All allocations of two versions, and the differing members that belong to none."""
+    """All allocations of two versions, and the differing fields that belong to none."""
 
     allocations: tuple[Item, ...] = ()
     others: tuple[Member, ...] = ()

@@ -51,7 +51,7 @@ _LABELS: Final = tuple(
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A member that differs. `before` is None if it comes, and `after` if it goes."""
+    """A field that differs. `before` is None if it comes, and `after` if it goes."""
 
     path: str
     before: str | None = None

@@ -189,7 +189,7 @@ class RequestedNode:
 
 
 class OutdatedThere(TypedDict):
-    """The member `Outdated` of a bid request: the instances as `NAME~ROUND`, and whether the update goes back."""
+    """The field `Outdated` of a bid request: the instances as `NAME~ROUND`, and whether the update goes back."""
 
     Instances: list[str]
     Back: bool
@@ -280,7 +280,7 @@ class RequestedEnsemble:
         entries = body.get("Request")
         if not isinstance(entries, list) or not 0 < len(entries) <= NODES_MAX:
             raise _build_invalid_refusal(
-                "Request", f"must be a list of 1 to {NODES_MAX} objects with a member V1"
+                "Request", f"must be a list of 1 to {NODES_MAX} objects with a field V1"
             )
         nodes: list[RequestedNode] = []
         parts = 0

@@ -276,7 +276,7 @@ def list_location_mismatches(node: Node, name: str, constraint: Mapping[str, Any
                 f"nodes.{name}.location.accept",
                 needed=" or ".join(", ".join(map(str, item.values())) for item in accept),
                 available=here,
-                hint=f"the node's owner sets its location: {DMS} capability --location",
+                hint=f"the node's owner sets its location: {DMS} machines capability --location",
             )
         ]
     if any(satisfies(item) for item in reject):

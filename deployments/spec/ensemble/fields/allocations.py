@@ -198,16 +198,16 @@ class AllocationSpec(Spec):
     fresh_results: bool = declare_field(
         field_types.flag(), "task: after an eviction it starts without its earlier results"
     )
-    copy_of: str = declare_field(_COPY_OF, "the service of which it is one copy; replicas sets it")
+    copy_of: str = declare_field(_COPY_OF, "the service of which it is a replica; `replicas` sets it")
     replicas: int = declare_field(
-        field_types.number(0, limits.SERVICE_REPLICAS.most, default=1), "how many copies run", stored=False
+        field_types.number(0, limits.SERVICE_REPLICAS.most, default=1), "how many replicas run", stored=False
     )
     autoscale: AutoscaleSpec | None = declare_field(
-        field_types.nested_record(AutoscaleSpec), "its copies follow its load"
+        field_types.nested_record(AutoscaleSpec), "autoscaling: the number of its replicas follows its load"
     )
-    spread: bool = declare_field(field_types.flag(), "its copies go to different machines", stored=False)
+    spread: bool = declare_field(field_types.flag(), "its replicas go to different machines", stored=False)
     group: bool = declare_field(
-        field_types.flag(), "its copies learn their ranks, and start together or not at all"
+        field_types.flag(), "its replicas learn their ranks, and start together or not at all"
     )
     update: UpdateSpec | None = declare_field(
         field_types.nested_record(UpdateSpec), "how a new version replaces its instances"
@@ -393,16 +393,16 @@ def _read_provision(reader: FieldReader, roots: RootDefinitions) -> tuple[str, .
 
 def _check_autoscale(reader: FieldReader, spec: AllocationSpec, autoscale: AutoscaleSpec) -> None:
     if spec.type != AllocationType.SERVICE or spec.group:
-        reader.error("autoscale", "tasks and groups have a fixed number of copies", "write `replicas`")
+        reader.error("autoscale", "tasks and groups have a fixed number of replicas", "write `replicas`")
     elif reader.find("replicas") is not None:
         reader.error(
-            "replicas", "`autoscale` decides the number of its copies", "change `min` and `max` there"
+            "replicas", "`autoscale` decides the number of its replicas", "change `min` and `max` there"
         )
     own = [volume for volume in spec.volumes if not (volume.read_only or volume.shared or volume.unnamed)]
     if own and autoscale.max > 1:
         reader.error(
             "autoscale",
-            f"its copies would write to the volume {(own[0].src or own[0].name)[:63]} together",
+            f"its replicas would write to the volume {(own[0].src or own[0].name)[:63]} together",
             "mount it read-only, or write `shared: true` for it if they get along with that",
         )
 

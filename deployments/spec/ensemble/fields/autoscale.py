@@ -20,18 +20,23 @@ class AutoscaleSpec(Spec):
     WHAT, REQUIRED = "autoscale", ("max",)
 
     min: int = declare_field(
-        field_types.number(0, _REPLICAS_MAX, default=1), "the fewest copies; 0: it sleeps", always=True
+        field_types.number(0, _REPLICAS_MAX, default=1),
+        "the minimum number of replicas; 0: it sleeps",
+        always=True,
     )
     max: int = declare_field(
-        field_types.number(1, _REPLICAS_MAX, required="the most copies, such as 4"), "the most copies"
+        field_types.number(1, _REPLICAS_MAX, required="the maximum number of replicas, such as 4"),
+        "the maximum number of replicas",
     )
     requests: int = declare_field(
-        field_types.number(1, 100_000), "the requests in flight that one copy should have"
+        field_types.number(1, 100_000), "the requests in flight that one replica should have"
     )
-    cpu: int = declare_field(field_types.number(1, 90), "the percent of its cores that one copy should use")
+    cpu: int = declare_field(
+        field_types.number(1, 90), "the percent of its cores that one replica should use"
+    )
     shrink_after_ns: int = declare_field(
         field_types.duration_with_default(
-            "how long fewer copies have to suffice", example="5m", max_s=86_400, default_s=300
+            "how long fewer replicas have to suffice", example="5m", max_s=86_400, default_s=300
         ),
         key="shrink_after",
     )

@@ -73,7 +73,7 @@ class PortSpec(Spec):
         low, high = reader.context.offered_ports
         warning = None
         if 0 < public < PRIVILEGED:
-            offer = f"{DMS} preferences --set ports_own_site={public}-{MAX_PORT}"
+            offer = f"{DMS} machines preferences --set ports_own_site={public}-{MAX_PORT}"
             warning = "nodes whose owner offers it", f"0 for any free port; the owner can offer it: {offer}"
         elif public and not low <= public <= high and not binding.is_loopback(address):
             warning = (
@@ -161,7 +161,7 @@ class NodeSpec(Spec):
         replace(_NAMES, schema=_NAMES.schema | {"minItems": 1}), "what sits on it", always=True
     )
     ports: tuple[PortSpec, ...] = declare_field(
-        field_types.record_list(PortSpec, single="write `ports:` as a list, `- ` before its first member"),
+        field_types.record_list(PortSpec, single="write `ports:` as a list, `- ` before its first item"),
         "ports led to allocations",
     )
     location: LocationSpec | None = declare_field(field_types.nested_record(LocationSpec), "where")

@@ -150,7 +150,7 @@ class FieldReader:
             )
             return ""
         if not node.text.strip() and not may_be_empty:
-            self.error(key, "must not be empty", required or "leave the member out instead")
+            self.error(key, "must not be empty", required or "leave the field out instead")
         return node.text
 
     def read_choice(self, key: str, choices: Collection[str], default: str, *, required: str = "") -> str:
@@ -317,7 +317,7 @@ def open_field_reader(
         path,
         node.mark,
         f"{shape.what} must be a map, not {describe_node_type(node)}",
-        hint or f"members: {', '.join(sorted(shape.known)[:12])}",
+        hint or f"fields: {', '.join(sorted(shape.known)[:12])}",
     )
     return None
 

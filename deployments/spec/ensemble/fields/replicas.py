@@ -38,8 +38,8 @@ def check_replicas(ensemble: Ensemble, reader: FieldReader, max_allocations: int
         replicas += spec.replicas
         ports += spec.replicas * len(node.ports_by_allocation.get(name, ()))
         problems = {
-            ("a copy has no copies of its own", "leave `copy_of` out"): bool(spec.copy_of),
-            (f"another allocation has the network of {name}", "keep a copy"): not spec.replicas
+            ("a replica has no replicas of its own", "leave `copy_of` out"): bool(spec.copy_of),
+            (f"another allocation has the network of {name}", "keep a replica"): not spec.replicas
             and name in shared,
             (limits.PROJECT_REPLICAS.exceeded_message, "split the ensemble"): replicas
             > limits.PROJECT_REPLICAS.most,
@@ -61,11 +61,11 @@ def check_replicas(ensemble: Ensemble, reader: FieldReader, max_allocations: int
     if total > max_allocations:
         reader.error(
             "allocations",
-            f"{total} allocations with their copies are more than {max_allocations}",
+            f"{total} allocations with their replicas are more than {max_allocations}",
             "ask for fewer",
         )
     elif specs and not total:
-        reader.error("allocations", "no allocation has a copy", "keep one, or stop the deployment")
+        reader.error("allocations", "no allocation has a replica", "keep one, or stop the deployment")
 
 
 def _check_group(spec: AllocationSpec, reader: FieldReader, locator: SourceLocator) -> None:
@@ -78,7 +78,7 @@ def _check_group(spec: AllocationSpec, reader: FieldReader, locator: SourceLocat
     ]
     problems = {
         ("only containers form a group", "use the executor docker"): spec.executor != "docker",
-        ("each copy of a group needs an address of its own", "leave `network_mode` out"): not own_address,
+        ("each replica of a group needs an address of its own", "leave `network_mode` out"): not own_address,
         ("a group is replaced as a whole, after its end", "leave `order: start-first` out"): bool(rolling),
     }
     path, mark = (
@@ -100,5 +100,5 @@ def _check_spread(spec: AllocationSpec, reader: FieldReader, locator: SourceLoca
         message = f"{spec.name} depends on {plain[0]}, and `depends_on` does not reach other machines"
         reader.report.error(path, mark, message, f"write `wait_for: {{{plain[0]}: healthy}}`, or {hint}")
     if spec.volumes:
-        message = f"a volume stays on its machine: copies of {spec.name} on other machines have their own"
+        message = f"a volume stays on its machine: replicas of {spec.name} on other machines have their own"
         reader.report.warn(path, mark, message, f"{hint} if they need the same files")

@@ -20,7 +20,7 @@ LONGEST_S: Final = 86_400
 def _read_ratio(reader: FieldReader, key: str) -> float:
     ratio = reader.read_number(key) or 0
     if not 0 <= ratio <= 1:
-        reader.error(key, "must be a number from 0 to 1", "0.25 lets one copy of four fail")
+        reader.error(key, "must be a number from 0 to 1", "0.25 lets one replica of four fail")
     return float(ratio)
 
 
@@ -36,11 +36,11 @@ class UpdateSpec(Spec):
     )
     parallelism: int = declare_field(
         field_types.number(0, limits.PROJECT_REPLICAS.most, default=1),
-        "copies at a time; 0: all",
+        "replicas at a time; 0: all",
         always=True,
     )
     delay_ns: int = declare_field(
-        field_types.duration_with_default("the pause before the next copies", zero=True, max_s=LONGEST_S),
+        field_types.duration_with_default("the pause before the next replicas", zero=True, max_s=LONGEST_S),
         key="delay",
     )
     monitor_ns: int = declare_field(
@@ -56,7 +56,7 @@ class UpdateSpec(Spec):
     )
     max_failure_ratio: float = declare_field(
         FieldType({"type": "number", "minimum": 0, "maximum": 1}, 0.0, _read_ratio, field_types.load_number),
-        "the share of the copies that may fail",
+        "the share of the replicas that may fail",
     )
 
     @property

@@ -75,7 +75,7 @@ class VolumeSpec(Spec):
     stands_for: str = declare_field(
         field_types.text(), "docker: the relative folder of a compose file that the volume replaces"
     )
-    shared: bool = declare_field(field_types.flag(), "the copies of the service may write to it together")
+    shared: bool = declare_field(field_types.flag(), "the replicas of the service may write to it together")
 
     @classmethod
     def build_schema(cls, about: str = "") -> schema_fragments.Schema:
@@ -123,7 +123,7 @@ def index_templates_by_name(node: Tree | None) -> dict[str, Tree]:
 def read_volumes(parent: FieldReader, roots: dict[str, Tree], executor: str) -> tuple[VolumeSpec, ...]:
     """Return the volumes of the allocation whose members are `parent`."""
     context = parent.context
-    rows = parent.read_list("volume", single="write `volume:` as a list, `- ` before its first member")
+    rows = parent.read_list("volume", single="write `volume:` as a list, `- ` before its first item")
     node = parent.find("volumes")
     if isinstance(node, Mapping):
         path = join_field_path(parent.path, "volumes")

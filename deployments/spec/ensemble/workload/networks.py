@@ -162,7 +162,7 @@ def validate_network_addresses(addresses: Mapping[str, str]) -> dict[str, str]:
         raise NetworkAddressError("subnet", message, f"choose a part of {', '.join(map(str, PRIVATE))}")
     if subnet.prefixlen > PREFIX_MAX:
         raise NetworkAddressError(
-            "subnet", f"{subnet} has no room for a container", f"/{PREFIX_MAX} is the smallest"
+            "subnet", f"{subnet} has no address for a container", f"/{PREFIX_MAX} is the smallest"
         )
     normalized = {"subnet": str(subnet)}
     if "ip_range" in addresses:

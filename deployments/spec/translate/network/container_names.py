@@ -24,7 +24,7 @@ def add_container_names(services: Sequence[ComposeService], project: str, notes:
             if service.replicas == 1:
                 service.aliases.append(name)
             else:
-                message = f"{name[:80]}, the name that compose gives to this copy, leads nowhere"
+                message = f"{name[:80]}, the name that compose gives to this replica, leads nowhere"
                 notes.record_difference(
                     service.path, service.mark, message, f"write {service.name[:60]}-{number}"
                 )

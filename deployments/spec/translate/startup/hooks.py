@@ -36,7 +36,7 @@ def read_hooks(
             hooks.append(_read_hook(hook, key, environ, service.read_text("image")))
             if key == PRE_START and not hook.read_flag("per_replica") and replicas > 1:
                 service.notes.record_difference(
-                    path, item.mark, f"it runs before each of the {replicas} copies, and not once", _ONCE
+                    path, item.mark, f"it runs before each of the {replicas} replicas, and not once", _ONCE
                 )
             hook.report_unread_fields(
                 known_fields=_COMMON | {"image", "per_replica"} if key == PRE_START else _COMMON

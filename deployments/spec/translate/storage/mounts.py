@@ -332,7 +332,7 @@ def _resolve_source(mount: ComposeMount, sources: VolumeSources) -> str | None:
         path,
         mark,
         f"{folder[:80]} is kept, but is the host's: the node's owner must allow it",
-        f"{DMS} allow {HOST_PATHS} {wanted}, or use a named volume",
+        f"{DMS} machines allow {HOST_PATHS} {wanted}, or use a named volume",
         needed_allowance=f"{HOST_PATHS} {wanted}",
     )
     return folder

@@ -21,7 +21,7 @@ NAME_PATTERN: Final = r"^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$"
 class StoredListRequest(Message):
     """The part of the list to return."""
 
-    after: int = Field(0, alias="After", ge=0, lt=2**63, description="`Next` of the last answer.")
+    after: int = Field(0, alias="After", ge=0, lt=2**63, description="`Next` of the last response.")
 
 
 class StoredName(Message):
@@ -75,7 +75,7 @@ class ReceiveRequest(StoredName):
 
     name: str = Field(alias="Name", pattern=NAME_PATTERN, description="With the key of its person, if any.")
     key: str = Field(alias="Key", pattern=r"^[0-9a-f]{32}$", description="Names the transfer.")
-    size_bytes: int = Field(0, alias="SizeBytes", ge=0, lt=2**62, description="The room that it needs.")
+    size_bytes: int = Field(0, alias="SizeBytes", ge=0, lt=2**62, description="The disk space that it needs.")
     replace: bool = Field(False, alias="Replace", description="The copy may replace a volume of that name.")
     deployment_name: str = Field("", alias="DeploymentName", max_length=200)
     allocation_name: str = Field("", alias="AllocationName", max_length=255)

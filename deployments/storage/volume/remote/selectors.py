@@ -56,8 +56,8 @@ def require_hosted_volumes(site: Identity, expected: Mapping[str, Collection[str
             name = split_person_key(min(gone))[0]
             raise Refusal(
                 MISSING,
-                f"the files of the volume {name} are gone there; have them restored, "
-                f"or begin with an empty one: {DMS} volume delete {name}",
+                f"the files of the volume {name} are gone there; "
+                f"have them restored, or begin with an empty one: {DMS} volumes delete {name}",
                 status=409,
             )
 

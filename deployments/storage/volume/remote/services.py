@@ -146,7 +146,7 @@ def assign_remote_volume(node: Node, stored_as: str, owner: Identity, name: str)
                 "exists",
                 f"{owner} has another volume called {name} on {node.name}",
                 status=409,
-                hint=f"give this one another name: {DMS} volume assign NAME --to PERSON --as OTHER",
+                hint=f"give this one another name: {DMS} volumes assign NAME --to PERSON --as OTHER",
             )
         _require_unmounted(node, {(row.owner_id, row.name) for row in rows} - {(owner.pk, name)})
         kept = rows.filter(owner=owner).first() or rows.first() or Volume(node=node, stored_as=stored_as)

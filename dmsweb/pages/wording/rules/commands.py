@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from dmsweb.cli.help.table import strip_noun
 from node.pages.rules.states import ACTIONS
 
 
@@ -40,7 +41,7 @@ def _build_button_page(action: str, route: str = "deployment") -> CommandPage:
     return CommandPage(ACTIONS[action].word, route, of_deployment=True)
 
 
-# The longest beginning of a command decides.
+# The longest beginning of a command decides. The keys have no noun, like stored hints and those of earlier releases.
 PAGES: Final[Mapping[str, CommandPage | None]] = {
     "show": CommandPage("Overview", "deployment", of_deployment=True),
     "logs": CommandPage("Logs", "deployment-logs", of_deployment=True),
@@ -92,7 +93,7 @@ PAGES: Final[Mapping[str, CommandPage | None]] = {
     **_map_commands(CommandPage("Lending", "lending"), "lending"),
     **_map_commands(CommandPage("Where my work runs", "work-places"), "own-machines", "accept-site"),
     **_map_commands(CommandPage("Messages", "messages"), "peers outgoing"),
-    **_map_commands(CommandPage("People", "people"), "user", "role"),
+    **_map_commands(CommandPage("People", "people"), "user", "role", "roles"),
     **_map_commands(CommandPage("Teams", "teams"), "team"),
     **_map_commands(CommandPage("Notices", "notices"), "notice"),
     **_map_commands(CommandPage("API tokens", "tokens"), "user token"),
@@ -111,7 +112,7 @@ PAGES: Final[Mapping[str, CommandPage | None]] = {
         "service-token",
         "logger",
         "run",
-        "site template",
+        "template",
         "install",
     ),
 }
@@ -124,7 +125,7 @@ _OPTIONS: Final = (
     (re.compile(r"\(--queue\)"), "in the queue"),
     (re.compile(r"--after-end(?= waits)"), "“Start also if they have not succeeded”"),
     (re.compile(r" \(--deadline\)"), ""),
-    (re.compile(r"to run: (?=(?:\./)?dms allow\b)"), "to allow it on "),
+    (re.compile(r"to run: (?=(?:\./)?dms (?:machines )?allow\b)"), "to allow it on "),
     (re.compile(r"; --cpu, --ram and --disk set other amounts"), ", or other amounts"),
 )
 # A command ends where the sentence goes on.
@@ -149,7 +150,7 @@ def split_hint_commands(hint: str) -> Iterator[str | HintCommand]:
         hint = pattern.sub(replacement, hint)
     position = 0
     for match in _COMMAND.finditer(hint):
-        arguments = match[2].split()
+        arguments = strip_noun(match[2].split())
         command = next((command for size in (2, 1) if (command := " ".join(arguments[:size])) in PAGES), None)
         if command is None and not match[0].lstrip("`").startswith("./"):
             continue  # an installed site calls its command `dms`, which is also a word

@@ -38,10 +38,10 @@ _SENTENCES: Final = (
     (r"^shutdown (?=because|requested)", "stop "),
     (r"^asking for bids again$", "looking for a machine again"),
     (r"^placing the workload again$", "looking for a machine again"),
-    (r" bids for \d+ nodes?$", " has room"),
-    (r"^committing on ", "reserving room on "),
-    (r"^committed \d+ allocations?$", "room is reserved"),
-    (r"^committed for ", "room is reserved for "),
+    (r" bids for \d+ nodes?$", " has capacity"),
+    (r"^committing on ", "reserving capacity on "),
+    (r"^committed \d+ allocations?$", "capacity is reserved"),
+    (r"^committed for ", "capacity is reserved for "),
     (r"^\d+ allocations? started$", "everything has started"),
     (r"^all allocations have completed$", "everything has finished"),
     (r"^(\S+) completed\b", r"\1 finished"),
@@ -82,7 +82,7 @@ _STATUS: Final = re.compile(r"\b(while|is|was) (Preparing|Committing|Provisionin
 _FIRST_WORDS: Final = re.compile(
     "(?:a|an|the|this|that|these|it|its|they|their|there|you|your|no|not|none|nothing|nobody|all|both|each|every|"
     "everything|everybody|anybody|somebody|something|another|only|too|with|without|if|when|to|at|in|on|for|of|"
-    "submitted|starting|stopping|running|waiting|looking|reserving|room is|containers have|version|volume|"
+    "submitted|starting|stopping|running|waiting|looking|reserving|capacity is|containers have|version|volume|"
     # A hint begins with a verb, and so may the name of a task.
     "(?:add|ask|choose|delete|enter|give|leave|look|make|name|open|remove|say|set|start|stop|try|use|wait|write)"
     "(?! (?:is|has|may|started|finished|failed|ended|stopped)))"

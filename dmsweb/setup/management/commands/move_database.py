@@ -27,7 +27,7 @@ class Command(SiteCommand):
         home = settings.DMS_HOME
         if is_site_running(home):
             raise Refusal(
-                "site_runs", f"the site in {home.root} is running", hint=f"stop it first: {DMS} down"
+                "site_runs", f"the site in {home.root} is running", hint=f"stop it first: {DMS} site down"
             )
         if get_database_vendor() != "postgresql" or not home.path("db", "dms.sqlite3").exists():
             hint = (

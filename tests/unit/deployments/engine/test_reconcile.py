@@ -248,7 +248,7 @@ def test_update_does_not_finish_in_the_step_that_discards_its_instance() -> None
     facts = make_update_facts(
         "db:2 web:1", stopped, make_successor("db", round=2, desired=Desired.HOLD), make_instance("web")
     )
-    assert plan_actions(facts) == ["give up the room of shop.db"]
+    assert plan_actions(facts) == ["release the capacity of shop.db"]
     assert plan_actions(reconcile(facts, NOW).expected) == ["end the update"]
 
 

@@ -100,7 +100,7 @@ def test_the_report_says_what_is_in_the_way_and_the_start_waits_for_its_end(
 def test_nothing_runs_in_the_room_of_an_instance_that_is_not_retired(node: Node, other: Identity) -> None:
     site = running(node, other, web=service(1, cores=2))
     standing_by(site, "web~1", web=service(2, cores=2))
-    with pytest.raises(Refusal, match="still holds the room"):
+    with pytest.raises(Refusal, match="still holds the capacity"):
         site.wish("run", "web", number=2).send()
     deployment_advance(ID)
     assert site.row("web", 2).desired == "standby"

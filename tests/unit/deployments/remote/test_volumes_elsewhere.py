@@ -216,7 +216,7 @@ def test_a_provider_refuses_a_commit_without_the_volume_of_that_site() -> None:
         node, owner=site, folder=derive_keeper_folder(site.did), name="data", now=timezone.now()
     )
     require_hosted_volumes(site, {node.peer_id: ["data"]})
-    with pytest.raises(Refusal, match="volume delete data"):
+    with pytest.raises(Refusal, match="volumes delete data"):
         require_hosted_volumes(other, {node.peer_id: ["data"]})
 
 

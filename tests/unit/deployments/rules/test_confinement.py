@@ -102,7 +102,7 @@ def test_forbidden_options_are_refused_in_every_spelling(
 
 def command_in(reasons):
     """Return the words after `allow`. Only the first reason has that command."""
-    return reasons[0].hint.partition("./dms allow ")[2].split()
+    return reasons[0].hint.partition("./dms machines allow ")[2].split()
 
 
 def test_one_command_allows_all_that_a_mount_needs():

@@ -65,8 +65,8 @@ def joined(here: House) -> tuple[Sender, int]:
 def close(here: House, command: Dms, way: dict[str, Any]) -> None:
     for line in way["Command"].split(" && "):
         words = shlex.split(line)[1:]
-        if words[:2] == ["peers", "end"]:  # this verb needs a running site
-            call(here, "/dms/node/peers/end", DID=words[2])
+        if words[:3] == ["machines", "peers", "end"]:  # this verb needs a running site
+            call(here, "/dms/node/peers/end", DID=words[3])
         else:
             command(*words)
 
@@ -81,7 +81,7 @@ def test_a_site_that_a_third_one_lets_in_is_told_apart_from_one_that_is_out(
     assert lets_in(here, sender, own, third)
     (way,) = command("cap", "revoke", str(number))["ways"]
     assert "holds a token from" in way["Through"]
-    assert (way["Capabilities"], way["Command"]) == ([WHO], f"./dms peers end {sender.did}")
+    assert (way["Capabilities"], way["Command"]) == ([WHO], f"./dms machines peers end {sender.did}")
     assert "its jobs here are stopped" in way["Effect"]
     assert check(here, sender.did)["Allowed"] and lets_in(here, sender, own, third)
     close(here, command, way)
@@ -128,7 +128,7 @@ def test_a_removed_anchor_leaves_the_token_of_the_agreement(here: House, command
     sender = Sender()
     token, number = granted(here, sender.did, anchored=True)
     (way,) = call(here, "/dms/cap/remove", Kind="require", Key=token.key)["Ways"]
-    assert way["Command"] == f"./dms cap revoke {number}"
+    assert way["Command"] == f"./dms people cap revoke {number}"
     add_root_anchor(sender.did)
     assert command("cap", "remove", "--root", sender.did)["ways"] == [way]
     assert lets_in(here, sender)
@@ -151,7 +151,10 @@ def test_a_block_on_the_page_of_a_site_names_the_ways_that_stay_open(people) -> 
     grant_capabilities(people.node.identity, other.did, ["/test"], timedelta(days=1))
     page = people.client("alice").post(f"/peers/{Peer.objects.get().pk}/block/", follow=True).content.decode()
     clear_blocked_cache()
-    assert "it gets none. Still open: 1 way" in page and f'data-copy="./dms peers end {other.did}"' in page
+    assert (
+        "it gets none. Still open: 1 way" in page
+        and f'data-copy="./dms machines peers end {other.did}"' in page
+    )
 
 
 def test_a_lower_role_names_the_grants_that_go_beyond_it(here: House, command: Dms) -> None:
@@ -161,7 +164,7 @@ def test_a_lower_role_names_the_grants_that_go_beyond_it(here: House, command: D
     (way,) = command("user", "role", here.person.user.username, "viewer")["ways"]
     assert (way["Capabilities"], way["Command"]) == (
         ["/dms/node/deployment/new"],
-        f"./dms cap revoke {number}",
+        f"./dms people cap revoke {number}",
     )
 
 

@@ -122,18 +122,18 @@ def test_a_guest_is_not_started_without_what_its_request_gives_it() -> None:
 @pytest.mark.parametrize(
     ("path", "payload", "place", "hint"),
     [
-        ("deployment/status", {"ID": "x", "X": 1}, "X", "known members: ID, IncludePlan, IncludeUsage"),
+        ("deployment/status", {"ID": "x", "X": 1}, "X", "known fields: ID, IncludePlan, IncludeUsage"),
         (
             "container/start",
             {"ports": [{"Private": 1, "X": 1}]},
             "Ports.0.X",
-            "known members of Ports.0: Private, Protocol, Public",
+            "known fields of Ports.0: Private, Protocol, Public",
         ),
         (
             "onboarding/onboard",
             {"Config": {"onboarded_resources": {"X": 1}}},
             "Config.onboarded_resources.X",
-            "known members of Config.onboarded_resources: cpu, disk, gpus, ram",
+            "known fields of Config.onboarded_resources: cpu, disk, gpus, ram",
         ),
     ],
 )

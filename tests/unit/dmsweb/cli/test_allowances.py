@@ -53,7 +53,7 @@ def lacks(people, name, tree):
 
 def test_it_counts_for_who_gives_it_and_for_nobody_else(people):
     alice = people.identity("alice")
-    command = "./dms allow host_paths /srv/media:ro --for"
+    command = "./dms machines allow host_paths /srv/media:ro --for"
     assert f"ask an administrator of {people.node.name} (alice) to run: {command} bob" in lacks(
         people, "bob", mounting(read_only=True)
     )
@@ -90,7 +90,7 @@ def test_other_sites_have_what_everybody_has(people):
             site, RequestedEnsemble.from_ensemble(ensemble).document("ab" * 32, number), timezone.now()
         )
     refused, offered = Bid.objects.order_by("pk")
-    assert "./dms allow host_paths --for everybody" in refused.reasons[0]["hint"]
+    assert "./dms machines allow host_paths --for everybody" in refused.reasons[0]["hint"]
     assert offered.verdict == Bid.Verdict.OFFERED
     with pytest.raises(Refusal) as asked:
         ask(alice, GIVE, Allowance="privileged", For=[site.did])
@@ -108,7 +108,7 @@ def test_what_was_withdrawn_is_refused_at_the_next_start(people):
     with pytest.raises(ExecutorError) as refused:
         build_work_order(row)
     assert refused.value.cause is Cause.CONFINEMENT
-    assert "(alice) to run: ./dms allow host_paths /srv --for bob" in refused.value.detail
+    assert "(alice) to run: ./dms machines allow host_paths /srv --for bob" in refused.value.detail
     assert Deployment.objects.get(pk=deployment.pk).owner == bob
 
 

@@ -64,7 +64,7 @@ def test_the_command_of_a_refusal_gives_all_and_withdraws_all(people, monkeypatc
     monkeypatch.setattr(Session, "call", lambda session, path, payload: ask(alice, path, **payload))
     with pytest.raises(Refusal, match="needs 4 allowances") as refused:
         world.submit(people.node, bob, text)
-    assert sum("./dms allow" in one.hint for one in refused.value.reasons) == 1
+    assert sum("./dms machines allow" in one.hint for one in refused.value.reasons) == 1
     command = refused.value.hint.partition("to run: ./dms ")[2]
     assert plan_placement(owner=bob, node=people.node, ensemble=text).reasons[0]["hint"].endswith(command)
     assert run(shlex.split(command)) == 0
@@ -107,8 +107,8 @@ def test_the_differences_of_a_file_name_one_command_for_what_is_still_missing():
     notes = merge_allowance_notes(
         translate_compose(FILE), {"devices /dev/dri", "host_paths /srv/b"}
     ).not_carried
-    (hint,) = (note.hint for note in notes if "./dms allow" in note.hint)
-    assert hint.endswith("./dms allow docker_socket host_paths '/srv/my files'")
+    (hint,) = (note.hint for note in notes if "./dms machines allow" in note.hint)
+    assert hint.endswith("./dms machines allow docker_socket host_paths '/srv/my files'")
 
 
 def test_the_button_of_the_editor_gives_all_and_deploys(people):

@@ -88,7 +88,7 @@ def test_what_contexts_grant_is_listed_told_and_renewed_and_lets_nobody_in_here(
     monitor.grants()
     told = " ".join(NodeEvent.objects.filter(kind="grant").values_list("text", flat=True))
     for row in rows:
-        assert f"./dms cap renew {row.pk}" in told
+        assert f"./dms people cap renew {row.pk}" in told
         items = {item["id"]: item for item in dms("cap", "list", "-c", row.context)["items"]}
         assert items[row.pk]["ends_soon"]
         (fresh,) = TokenList.from_document({"tok": dms("cap", "renew", str(row.pk))["tok"]}).tokens
@@ -126,7 +126,7 @@ def test_a_click_renews_or_says_which_command_does(dms: Dms) -> None:
     Context.objects.filter(name="org").update(key_name="ledger:0")
     page = client.post("/capabilities/do/", click, follow=True).content.decode()
     assert "on a hardware wallet" in page
-    assert f"./dms cap renew {row.pk}" in page
+    assert f"./dms people cap renew {row.pk}" in page
     assert Token.objects.filter(subject=FRIEND).count() == 2
 
 

@@ -58,7 +58,7 @@ def test_what_is_no_address_is_said_before_anybody_is_asked(url, capsys):
 @pytest.mark.parametrize("token", ["wr\nong", "tök", "a\x00b"])
 def test_what_can_be_no_token_is_refused(token, capsys):
     document, _ = said(capsys, "get", "nodes", "--url", "http://127.0.0.1:9", "--token", token, code=1)
-    assert "./dms user token NAME" in document["hint"]
+    assert "./dms people token NAME" in document["hint"]
 
 
 def test_a_home_that_is_a_file_is_said_in_a_sentence(capsys, tmp_path):

@@ -157,7 +157,7 @@ def test_wrong_usage_under_json_is_one_problem_document(capsys):
     assert run(["valdate", "--json"]) == 2
     document = json.loads(capsys.readouterr().out)
     assert document["type"] == "urn:dms:problem:usage"
-    assert "did you mean validate?" in document["detail"]
+    assert "did you mean deployments validate?" in document["detail"]
 
 
 @pytest.mark.parametrize("word", sorted(COMMAND_SYNONYMS))

@@ -69,7 +69,7 @@ def test_a_chain_that_begins_on_the_device(dms: Dms, tmp_path: Path, monkeypatch
     # The delegation from above still counts.
     assert dms("cap", "check", "-c", "ledger:work", "--who", FRIEND, "--can", PEERS)["Allowed"]
     no = dms("cap", "check", "-c", "ledger:work", "--who", FRIEND, "--can", "/dms/cap", code=1)
-    assert no["Commands"] == [f"here: ./dms cap grant -c ledger:work {FRIEND} /dms/cap"]
+    assert no["Commands"] == [f"here: ./dms people cap grant -c ledger:work {FRIEND} /dms/cap"]
     saved = Path(dms("cap", "save", "-c", "ledger:work")["file"])
     assert saved.name == "ledger:1.cap"
     assert dms("cap", "load", "-c", "ledger:work", str(saved))["provide"] == 1

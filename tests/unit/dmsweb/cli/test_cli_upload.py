@@ -147,7 +147,7 @@ def test_a_folder_that_is_too_large_is_named_with_its_size(
     uploads.folder = folder.parent
     with pytest.raises(Refusal, match=r"\./top has 3 MiB in 301 files; 1 MiB") as refusal:
         uploads.pack_path("./top")
-    assert "volume sync FOLDER NAME" in refusal.value.hint
+    assert "volumes sync FOLDER NAME" in refusal.value.hint
 
 
 def test_links_that_lead_out_stay_behind_and_are_named(folder: Path) -> None:

@@ -94,7 +94,7 @@ def test_doctor_says_why_it_fails_and_what_it_does_not_cover(people):
     record_firewall_verification(people.node, BROKEN)
     check = check_firewall_status(ask(people, STATUS))
     assert (check.ok, check.detail) == (False, "the firewall does not hold: nft is missing")
-    assert check.hint.startswith("apt install nftables; or accept the risk: ./dms firewall accept")
+    assert check.hint.startswith("apt install nftables; or accept the risk: ./dms machines firewall accept")
     check = check_firewall_status(ask(people, ACCEPT, GuestsReachEverything=True))
     assert (check.ok, check.cost) == (False, "guests reach this machine and its network")
 

@@ -11,6 +11,7 @@ from django.urls import reverse
 
 from deployments.placement.bids.services.rounds import REQUEST
 from dmsweb.accounts.roles import assign_role
+from dmsweb.cli.help.table import spell_command, strip_noun
 from dmsweb.pages.wording.rendering import render_hint_html, render_hint_text
 from dmsweb.pages.wording.rules.commands import PAGES, HintCommand, split_hint_commands
 from dmsweb.pages.wording.rules.terms import capitalize_unless_name, strip_group_prefixes
@@ -26,13 +27,14 @@ def anything(path: str, deployment: str) -> bool:
 @pytest.mark.parametrize(
     ("hint", "shown"),
     [
-        ("shut it down first: ./dms shutdown 0123abcd", 'stop it first: <a href="/deployments/0123abcd/">Stop</a>'),
+        ("shut it down first: ./dms stop 0123abcd", 'stop it first: <a href="/deployments/0123abcd/">Stop</a>'),
         ("./dms start 0123abcd here.main starts it", '<a href="/deployments/0123abcd/">Start</a> starts it'),
-        ("delete volumes (./dms volume list), or ask", 'delete volumes (<a href="/volumes/">Volumes</a>), or ask'),
+        ("delete volumes (./dms volumes list), or ask", 'delete volumes (<a href="/volumes/">Volumes</a>), or ask'),
+        ("ask bob to run: ./dms machines allow host_paths /srv", "ask bob to allow it on the page Machines"),
+        ("`./dms people list` shows the accounts", '<a href="/people/">People</a> shows the accounts'),
         ("ask bob to run: ./dms allow host_paths /srv", "ask bob to allow it on the page Machines"),
-        ("`./dms user list` shows the accounts", '<a href="/people/">People</a> shows the accounts'),
         ("set it: dms secret set KEY.", 'set it: <a href="/secrets/">Secrets</a>.'),
-        ("ask for a new one: ./dms invite at that site", "ask for a new one: the page Sites at that site"),
+        ("ask for a new one: ./dms machines invite at that site", "ask for a new one: the page Sites at that site"),
         ("start the site: ./dms up", "start the site: <code>./dms up</code>"),
         ("deploy with --queue", "deploy with “Wait in the queue”"),
         ("the image dms.local/base:1 of dms itself", "the image dms.local/base:1 of dms itself"),
@@ -46,7 +48,7 @@ def test_a_command_in_a_hint_becomes_a_link(hint: str, shown: str) -> None:
 @pytest.mark.parametrize(
     ("line", "shown"),
     [
-        ("committing on lab-1", "reserving room on lab-1"),
+        ("committing on lab-1", "reserving capacity on lab-1"),
         ("here cannot be placed now: no GPU", "the workload cannot be placed now: no GPU"),
         ("db, node1 cannot be placed now", "db, the workload cannot be placed now"),
         ("node1, node2 cannot be placed now", "node1, node2 cannot be placed now"),
@@ -102,7 +104,7 @@ def test_names_keys_and_quotations_stay(line: str) -> None:
 
 @pytest.mark.django_db
 def test_a_did_becomes_its_name(people) -> None:
-    assert render_hint_text(f"committed for {people.identity('bob').did}") == "room is reserved for bob"
+    assert render_hint_text(f"committed for {people.identity('bob').did}") == "capacity is reserved for bob"
 
 
 def test_every_command_in_a_hint_of_the_site_has_a_page_or_is_known_to_need_a_terminal() -> None:
@@ -111,12 +113,20 @@ def test_every_command_in_a_hint_of_the_site_has_a_page_or_is_known_to_need_a_te
     commands = {
         one.text for text in hints for one in split_hint_commands(text) if isinstance(one, HintCommand)
     }
-    verbs = {text.split()[1].removesuffix(HOLE) for text in commands} - {""}
+    verbs = {strip_noun(text.replace(HOLE, " {}").split()[1:])[0] for text in commands} - {HOLE}
     assert verbs - {name.split()[0] for name in PAGES} == set()
     left = [
         one for text in hints for one in split_hint_commands(text) if isinstance(one, str) and "./dms" in one
     ]
     assert left == []
+
+
+def test_a_command_leads_to_the_same_page_with_and_without_its_noun() -> None:
+    for short, page in PAGES.items():
+        name, *rest = short.split()
+        for spelling in (short, " ".join([spell_command(name), *rest])):
+            _, command, _ = split_hint_commands(f"./dms {spelling} 0123abcd")
+            assert (command.page, command.deployment) == (page, "" if rest else "0123abcd"), spelling
 
 
 def test_every_page_of_a_command_exists_and_so_does_the_command() -> None:

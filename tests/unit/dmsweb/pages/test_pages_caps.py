@@ -161,7 +161,7 @@ def test_why_and_why_not(people, handed_on):
     assert "<span>Allowed</span>" in page
     page = text(client.get(URL, {"who": bob.did, "can": "/dms/node/drain"}))
     assert "Missing:" in page
-    assert f"./dms cap grant {bob.did} /dms/node/drain" in page
+    assert f"./dms people cap grant {bob.did} /dms/node/drain" in page
     assert "</span> bob holds no token for /dms/node/drain" in page
     assert "that names bob, from this node" in page
     assert "Grant it" in page
@@ -179,7 +179,7 @@ def test_what_only_another_site_can_tell_is_no_yes(people):
     page = text(people.client("alice").get(URL, asked))
     assert "<span>Unknown</span>" in page
     assert "<span>Allowed</span>" not in page
-    assert "./dms invite --can /public/hello" in page
+    assert "./dms machines invite --can /public/hello" in page
 
 
 def test_what_was_allowed_until_it_was_revoked_is_told(people, handed_on):
@@ -244,7 +244,7 @@ def test_what_another_site_gave_is_handed_on_and_mistakes_stand_at_their_fields(
         ({"capabilities": "lab"}, "capabilities", "does not begin with a slash"),
         ({"days": "11"}, "days", f"ends on {until:%Y-%m-%d}"),
         ({"days": "soon"}, "days", "is not a number"),
-        ({"subject": "nobody-here"}, "subject", "./dms key did NAME"),
+        ({"subject": "nobody-here"}, "subject", "./dms people key did NAME"),
     ):
         page = text(client.post(DO, form | changed))
         assert word in page.split(f'id="{field}-fault"')[1].split("</p>")[0]
@@ -326,5 +326,5 @@ def test_a_revocation_on_the_page_names_the_ways_that_stay_open(people, handed_o
     asked = {"do": "/dms/cap/revoke", "id": handed_on[0].pk}
     page = text(people.client("alice").post(DO, asked, follow=True))
     assert f"bob still holds token {other.pk}." in page
-    assert f'data-copy="./dms cap revoke {other.pk}"' in page
+    assert f'data-copy="./dms people cap revoke {other.pk}"' in page
     assert f"{PATH}/<b>" not in page

@@ -79,7 +79,7 @@ def test_a_page_before_the_first_measurement_teaches(people):
     Onboarding.objects.all().delete()
     page = people.client("alice").get(f"/nodes/{people.node.pk}/").content.decode()
     assert "offers nothing yet" in page
-    assert "./dms onboard" in page
+    assert "./dms machines onboard" in page
     assert people.client("alice").get(f"/nodes/{people.node.pk}/onboard/").status_code == 200
 
 
@@ -148,7 +148,7 @@ def test_the_command_that_is_shown_names_a_further_machine_and_asks_for_what_is_
     further = make_node("further")
     Node.objects.filter(pk=further.pk).update(hardware=hardware)
     page = people.client("alice").get(f"/nodes/{further.pk}/onboard/").content.decode()
-    assert f"./dms onboard --node {further.name} --cpu 2" in page
+    assert f"./dms machines onboard --node {further.name} --cpu 2" in page
     # What is shown as the least is not less than the least.
     assert "2.36 GiB to 21.17 GiB of 23.53 GiB" in page
     page = people.client("alice").get(f"/nodes/{people.node.pk}/onboard/").content.decode()
@@ -231,7 +231,7 @@ def test_the_command_for_a_machine_is_shown_once_or_what_is_missing(people, monk
     monkeypatch.setattr(OUTSIDE, "shared", lambda: given)
     monkeypatch.setenv("DMS_ADVERTISE", "https://dms.example.org")
     page = alice.post("/nodes/invite/", {"node": "two"}).content.decode()
-    assert "./dms worker --node two --join" in page
+    assert "./dms machines worker --node two --join" in page
     assert "look" in page
     assert "--join" not in alice.get("/nodes/").content.decode()
     assert "Add a machine" not in people.client("bob").get("/nodes/").content.decode()

@@ -68,7 +68,7 @@ def test_a_link_that_is_none_is_refused_on_the_page(people):
 def test_the_page_of_a_link_is_open_and_holds_no_secret(people):
     answer = Client().get("/join/")
     assert answer.status_code == 200
-    assert "./dms join" in said(answer)
+    assert "./dms machines join" in said(answer)
     assert answer["Cache-Control"].count("no-store") == 1
 
 

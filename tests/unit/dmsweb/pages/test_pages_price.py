@@ -97,7 +97,7 @@ def test_whoever_waits_in_the_queue_is_asked_too(people):
     answer = invoke(
         identity=people.identity("bob"), path=path, payload={"Ensemble": TREE}, source="rest"
     ).wire()
-    assert answer["Ask"].startswith("no machine has room now")
+    assert answer["Ask"].startswith("no machine has capacity now")
 
 
 VM = {"EngineSpec": {"type": "vm", "params": {"image": "/k/disk.raw"}}}

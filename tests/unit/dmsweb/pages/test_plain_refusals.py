@@ -65,7 +65,7 @@ def test_a_refusal_of_a_behavior_has_names_instead_of_dids(people, monkeypatch):
 
     def refuse(*arguments):
         raise Refusal(
-            "peer_blocked", f"this site has blocked {bob.did}", hint=f"./dms peers unblock {bob.did}"
+            "peer_blocked", f"this site has blocked {bob.did}", hint=f"./dms machines peers unblock {bob.did}"
         )
 
     monkeypatch.setattr(invocation, "dispatch_invocation", refuse)
@@ -81,5 +81,9 @@ def test_a_did_stays_where_a_name_would_not_do(people):
     bob, namesake = people.identity("bob"), people.identity("charlie")
     namesake.name = "bob"
     namesake.save()
-    for text in (f"{bob.did}/data", f"run ./dms cap grant {bob.did}", f"{bob.did} is not {namesake.did}"):
+    for text in (
+        f"{bob.did}/data",
+        f"run ./dms people cap grant {bob.did}",
+        f"{bob.did} is not {namesake.did}",
+    ):
         assert replace_dids_with_names(text) == text

@@ -184,7 +184,7 @@ async def test_a_copy_that_still_loads_gets_no_request_and_the_wait_has_an_end(s
 async def test_a_browser_gets_a_page_with_the_progress(sleeper):
     answer = await visitor().get("/", headers=PAGE)
     assert answer.status_code == 503 and "It is waking up" in answer.text
-    assert "It asks its machine for room." in answer.text
+    assert "It asks its machine for capacity." in answer.text
     await until(is_woken)
 
 

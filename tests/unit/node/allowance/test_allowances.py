@@ -61,7 +61,10 @@ def test_what_is_wrong_is_said_with_its_field(name: str, path: str, field: str) 
 
 def test_the_command_can_be_pasted() -> None:
     said = AllowanceHint("bob", "alice", "box 2").to("host_paths /srv/my media:ro")
-    assert said == "ask alice to run: ./dms allow host_paths '/srv/my media:ro' --for bob --node 'box 2'"
+    assert (
+        said
+        == "ask alice to run: ./dms machines allow host_paths '/srv/my media:ro' --for bob --node 'box 2'"
+    )
 
 
 @pytest.mark.django_db(transaction=True)

@@ -223,7 +223,7 @@ def test_why_not_is_answered_with_a_command_that_helps(here: House) -> None:
     asked = {"Who": eve, "Can": PEERS}
     no = call(here.root, "/dms/cap/check", **asked)
     assert not no["Allowed"]
-    assert no["Commands"] == [f"here: ./dms cap grant {eve} {PEERS}"]
+    assert no["Commands"] == [f"here: ./dms people cap grant {eve} {PEERS}"]
     call(here.root, "/dms/cap/grant", Subject=eve, Capabilities=["/dms/node"], Depth=3)
     yes = call(here.root, "/dms/cap/check", **asked)
     assert yes["Allowed"]
@@ -235,7 +235,7 @@ def test_why_not_is_answered_with_a_command_that_helps(here: House) -> None:
     assert refused(here.root, "/dms/cap/check", Who="did:key:zz", Can=PEERS).reasons[0].path == "Who"
     there = call(here.root, "/dms/cap/check", Who=here.node.identity.did, Can=PEERS, On=eve)
     assert not there["Allowed"]
-    assert f"./dms invite --can {PEERS}" in there["Commands"][0]
+    assert f"./dms machines invite --can {PEERS}" in there["Commands"][0]
 
 
 def test_contexts_of_other_keys_and_their_files(here: House) -> None:

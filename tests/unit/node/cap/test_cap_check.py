@@ -75,7 +75,7 @@ def test_a_blocked_site_may_do_nothing_whatever_it_holds(here: House) -> None:
     no = check(here, sender.did)
     assert (no["Allowed"], no["Known"]) == (False, True)
     assert no["Why"] == f"this site has blocked {sender.did}: noise"
-    assert no["Commands"] == [f"here: ./dms peers unblock {sender.did}"]
+    assert no["Commands"] == [f"here: ./dms machines peers unblock {sender.did}"]
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_joined_with_one_site_says_nothing_about_a_stranger(here: House) -> None
     assert (no["Allowed"], no["Known"]) == (False, False)
     assert "it knows no site with this DID" in no["Why"]
     assert no["Missing"]
-    assert "./dms invite --can /public/hello" in no["Commands"][0]
+    assert "./dms machines invite --can /public/hello" in no["Commands"][0]
 
 
 def asked(
@@ -169,7 +169,7 @@ def test_what_another_site_does_not_say_is_not_known(here: House) -> None:
 
     answer, other = asked(here, refuses(build_unauthorized_refusal(own, CHECK, "no token")))
     assert (answer["Allowed"], answer["Known"]) == (False, False)
-    assert answer["Commands"][-1].endswith(f"at {other.did}: ./dms cap grant {own} {CHECK}")
+    assert answer["Commands"][-1].endswith(f"at {other.did}: ./dms people cap grant {own} {CHECK}")
     for silent in (
         asked(here, lambda _: {}, Unreachable("connect", "nobody is there")),
         asked(here, lambda _: {"Allowed": "yes"}),
@@ -200,4 +200,4 @@ def test_a_chain_of_the_other_site_counts_until_that_says_no(here: House) -> Non
         said = check(here, own, On=other.did)
     assert (said["Allowed"], said["Why"]) == (False, f"{other.did} says: it is revoked")
     assert said["Missing"]
-    assert said["Commands"] == [f"at {other.did}: ./dms cap grant {own} {WHO}"]
+    assert said["Commands"] == [f"at {other.did}: ./dms people cap grant {own} {WHO}"]

@@ -68,7 +68,7 @@ def test_expiring_grant_is_reported_once_and_can_be_renewed(here: House) -> None
     for _ in range(2):
         monitor.grants()
     (event,) = NodeEvent.objects.filter(kind="grant")
-    assert f"./dms cap renew {old.pk}" in event.text
+    assert f"./dms people cap renew {old.pk}" in event.text
     made = invocation.invoke(
         identity=here.root, path="/dms/cap/renew", payload={"ID": old.pk}, source="rest"
     ).wire()

@@ -79,7 +79,7 @@ def test_as_many_run_beside_their_predecessors_as_the_node_has_room_for(node: No
     assert waits(commit(node, item("a2", 60), item("b2", 60), outdated="ab")) == {"a2": "", "b2": "b"}
     assert free(node) == 20
     ledger.allocate_reservation("a2")
-    with pytest.raises(Refusal, match="b still holds its room"):
+    with pytest.raises(Refusal, match="b still holds its capacity"):
         ledger.allocate_reservation("b2")
     ledger.release_reservations(["b"])
     ledger.allocate_reservation("b2")

@@ -107,7 +107,7 @@ def test_a_successor_cannot_start_before_its_room_is_released(node: Node) -> Non
     commit(node, "new", ALL, "old absent")
     ledger.release_reservations(["old.a"])
     assert lenders("new") == ["old"]
-    with pytest.raises(Refusal, match="old still holds its room"):
+    with pytest.raises(Refusal, match="old still holds its capacity"):
         ledger.allocate_reservation("new")
     ledger.release_reservations(["old.b"])
     assert lenders("new") == []

@@ -94,7 +94,7 @@ def test_what_a_job_leaves_in_a_volume_stays_in_the_ledger(node: Node) -> None:
         commit(node, "next", 40 * GIB)
     (reason,) = caught.value.reasons
     assert reason.message == "disk: 40 GiB needed, 35 GiB available; volumes hold 15 GiB"
-    assert "./dms volume list" in reason.hint
+    assert "./dms volumes list" in reason.hint
 
 
 def test_what_a_job_finds_is_not_its_writing(node: Node) -> None:

@@ -177,11 +177,11 @@ def test_a_site_cannot_join_by_the_link_of_a_machine(host: Call, monkeypatch: py
     monkeypatch.setattr(invitations, "get_site_identity", lambda: Identity(did="did:key:zElsewhere"))
     with pytest.raises(Refusal) as refused:
         invitations.parse_site_invitation(link.text())
-    assert "./dms worker --join" in refused.value.hint
+    assert "./dms machines worker --join" in refused.value.hint
 
 
 def test_a_service_prints_the_command_of_a_checkout(
     host: Call, settings: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(type(settings.DMS_HOME), "is_service_home", True)
-    assert workers_invite(host, WorkerInviteRequest()).command.startswith("sudo ./dms install --join ")
+    assert workers_invite(host, WorkerInviteRequest()).command.startswith("sudo ./dms site install --join ")

@@ -149,7 +149,7 @@ def test_one_device_can_be_allowed_alone() -> None:
         "a.execution.params.devices[1]",
         "the node's allowance devices /dev/sda",
     )
-    assert "./dms allow devices /dev/sda --for NAME" in refused.hint
+    assert "./dms machines allow devices /dev/sda --for NAME" in refused.hint
     config = container.build_container_document(
         request(params=params, allowances=frozenset(allowed)), AROUND
     )["HostConfig"]

@@ -39,7 +39,7 @@ def test_a_privileged_hook_needs_the_allowance_and_a_later_release(kind: str) ->
     [
         ("post_start: [echo]", "a hook is a map"),
         ("pre_stop: [{user: root}]", "the hook has no command"),
-        ("pre_start: [{comand: x}]", "no member"),
+        ("pre_start: [{comand: x}]", "not a field"),
         ("pre_start: [{image: 'A B'}]", "no image name"),
         ("pre_stop: [{command: x, environment: {A: '${secret:A}'}}]", "a hook cannot name a secret"),
         (f"pre_stop: [{'{command: x}, ' * 21}]", "more than 20 hooks"),
@@ -51,7 +51,7 @@ def test_a_wrong_hook_is_refused(members: str, said: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("more", "said"), [("scale: 2", "each of the 2 copies"), ("restart: always", "a crash")]
+    ("more", "said"), [("scale: 2", "each of the 2 replicas"), ("restart: always", "a crash")]
 )
 def test_deploy_lists_a_hook_that_runs_more_often_than_in_compose(more: str, said: str) -> None:
     (note,) = web(f"pre_start: [{{command: x}}], {more}").not_carried

@@ -182,7 +182,7 @@ def test_the_usual_path_of_the_socket_leads_to_the_nodes_engine(
     tmp_path: Path, own_socket: Path, source: str
 ) -> None:
     assert made(tmp_path / "home", ("docker_socket",), src=source) == own_socket
-    with pytest.raises(ExecutorError, match=r"whole machine away.*dms allow docker_socket"):
+    with pytest.raises(ExecutorError, match=r"whole machine away.*dms machines allow docker_socket"):
         made(tmp_path / "home", ("host_paths",), src=source)
 
 

@@ -81,7 +81,7 @@ def compute_backup_space() -> SpaceLimit:
     left = max(0, (measure_free_bytes(get_backup_work_path()) or 0) - 2 * NUMBERS.home_min_free_bytes)
     return (
         left,
-        f"backups pass through the disk of the host node, which has room for {format_byte_size(left)}",
+        f"backups pass through the disk of the host node, which has space for {format_byte_size(left)}",
     )
 
 

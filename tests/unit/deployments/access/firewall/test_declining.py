@@ -108,7 +108,7 @@ def test_the_timeline_tells_each_change_of_the_proof_once(node):
     for proof in (FirewallVerification(True), old, old, BROKEN, BROKEN, FirewallVerification(True)):
         record_firewall_verification(node, proof)
     assert list(NodeEvent.objects.filter(kind="firewall").order_by("pk").values_list("text", flat=True)) == [
-        "the firewall does not cover abababab, which began without it; ./dms firewall status has the list",
+        "the firewall does not cover abababab, which began without it; ./dms machines firewall status has the list",
         "the firewall does not hold: nft is missing; apt install nftables",
         "the firewall holds",
     ]

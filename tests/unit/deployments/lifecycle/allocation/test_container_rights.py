@@ -77,7 +77,7 @@ def test_a_tight_node_names_the_allowance_before_and_after_the_placement() -> No
     node, owner = tightened(world.make_node()), world.make_owner()
     deployment = placed(node, owner)
     assert not starts_with_default(deployment)
-    assert told(node, owner, deployment) == [["./dms allow default_rights --for alice"]] * 3
+    assert told(node, owner, deployment) == [["./dms machines allow default_rights --for alice"]] * 3
 
 
 def test_a_changed_preference_leaves_placed_instances_alone() -> None:
@@ -138,7 +138,7 @@ def test_a_guest_is_warned_unless_the_other_site_promises_default_rights(
     assert deployment.allocations.get().node.site
     assert list_placement_warnings(deployment) == planned
     commands = [one.hint.partition("to run: ")[2] for one in planned]
-    assert commands == ([] if promised else ["./dms allow default_rights --for everybody"])
+    assert commands == ([] if promised else ["./dms machines allow default_rights --for everybody"])
 
 
 @pytest.mark.parametrize("value", ["loose", True, ["tight"]])

@@ -128,7 +128,7 @@ def test_a_failed_call_is_tried_again_and_told_once(hooked: Hooked) -> None:
         assert hooked.states()[-1] == "waiting"
         hooked.sweep(later=True)
     assert hooked.states() == ["failed", "failed"]
-    assert f"secret set {hooked.secret}" in hooked.calls()[0]["Reason"]
+    assert f"secrets set {hooked.secret}" in hooked.calls()[0]["Reason"]
     assert Notice.objects.filter(to=hooked.scene.alice, title__contains="hook of shop").count() == 1
     hooked.scene.ask("secret/set", Name=hooked.secret, Secret=TOKEN)
     assert hooked.push(delivery="a").status_code == 202

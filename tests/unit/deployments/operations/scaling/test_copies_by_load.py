@@ -75,7 +75,7 @@ def test_it_grows_shrinks_and_grows_again_without_a_version(site, spread):
     assert (row.status, row.versions.count(), row.updates.count()) == ("Running", 1, 0)
     assert row.allocations.get(name="llm-1").execution_id == first.execution_id
     assert lines(row)[:2] == [
-        "llm grows from 1 to 3: 6 requests are in flight, and each copy should have 2",
+        "llm grows from 1 to 3: 6 requests are in flight, and each replica should have 2",
         "llm shrinks from 3 to 1: no more were needed for 5 min",
     ]
 
@@ -238,7 +238,7 @@ def test_its_document_reads_back_and_a_provider_gets_none_of_it():
     [
         (model(volume=DATA), "write to the volume data together"),
         (model(replicas=2), "decides the number"),
-        (model(group=True), "fixed number of copies"),
+        (model(group=True), "fixed number of replicas"),
         (model(autoscale={"max": 2}), "either `requests` or `cpu`"),
         (model(autoscale={"requests": 2}), "max"),
         (model(autoscale=BY_LOAD | {"min": 5}), "more than max"),

@@ -164,7 +164,7 @@ def test_without_room_it_waits_in_the_queue_and_keeps_its_container(site):
     other = running(site, tree(job=service(cores=1.5)), site.bob)
     assert other.status == "Running"
     assert woken(row).status == "Preparing"
-    assert describe_wake_progress(row.pk) == "it waits for room, at place 1 of 1 in the queue"
+    assert describe_wake_progress(row.pk) == "it waits for capacity, at place 1 of 1 in the queue"
     site.ask(site.bob, "shutdown", ID=other.pk)
     played(other)
     handle_freed_resources(site.node)

@@ -143,9 +143,14 @@ def test_every_member_that_is_not_carried_over_is_listed():
         (FIXED, [at("172.28.1.5")], "services.s0.networks.fixed.ipv4_address", "no address of a host"),
         (FIXED, [at("172.28.0.1")], "services.s0.networks.fixed.ipv4_address", "is the gateway"),
         (FIXED, [at("172.28.0.5"), at("172.28.0.5")], "services.s1", "s0 has the address"),
-        (FIXED, [at("172.28.0.5", scale=2)], "services.s0", "only one copy"),
+        (FIXED, [at("172.28.0.5", scale=2)], "services.s0", "only one replica"),
         (pool(subnet="198.51.100.0/24"), [{}], "networks.fixed.ipam.config[0].subnet", "is not private"),
-        (pool(subnet="10.0.0.0/31"), [{}], "networks.fixed.ipam.config[0].subnet", "no room"),
+        (
+            pool(subnet="10.0.0.0/31"),
+            [{}],
+            "networks.fixed.ipam.config[0].subnet",
+            "no address for a container",
+        ),
         (
             pool(subnet="10.0.0.0/24", ip_range="10.1.0.0/28"),
             [{}],

@@ -88,7 +88,7 @@ def test_a_link_under_another_name_to_another_node_is_refused() -> None:
     assert error.path == "services.web.links"
 
 
-@pytest.mark.parametrize(("own", "said"), [("{sprad: true}", "no member"), ("{node: a}", "only a service")])
+@pytest.mark.parametrize(("own", "said"), [("{sprad: true}", "not a field"), ("{node: a}", "only a service")])
 def test_a_wrong_member_of_the_file_is_refused(own: str, said: str) -> None:
     (error,) = translate_compose(f"services: {{a: {{image: x}}}}\nx-dms: {own}\n").errors
     assert (error.line, said in error.message) == (2, True)

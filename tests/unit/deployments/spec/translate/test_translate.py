@@ -101,7 +101,7 @@ services:
         ("x-dms: {node: far}, network_mode: 'service:a'", "which is on another node"),
         ("x-dms: {node: far}, volumes: ['data:/b']", "shares the volume data"),
         ("x-dms: {node: far away}", "no name of a node"),
-        ("x-dms: {nodes: far}", "no member"),
+        ("x-dms: {nodes: far}", "not a field"),
         ("x-dms: {spread: maybe}", "no switch"),
         ("x-dms: {location: {accept: [EU]}}", "a location is a map"),
         ("x-dms: {location: {accept: [{continent: Mu}]}}", "continent"),
@@ -213,8 +213,8 @@ def test_a_volume_without_a_name_is_one_wherever_a_volume_can_be() -> None:
 def test_a_folder_that_is_only_read_needs_no_more_than_that() -> None:
     done = service("volumes: ['/srv/a:/a:ro', '/srv/b:/b']")
     assert [note.hint.partition(",")[0] for note in done.not_carried] == [
-        "./dms allow host_paths /srv/a:ro",
-        "./dms allow host_paths /srv/b",
+        "./dms machines allow host_paths /srv/a:ro",
+        "./dms machines allow host_paths /srv/b",
     ]
 
 

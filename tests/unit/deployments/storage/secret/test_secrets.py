@@ -112,7 +112,7 @@ def test_a_missing_secret_is_refused_with_the_nearest_name_and_the_command(place
         assert caught.value.code == "secrets_missing"
         assert caught.value.reasons[0].path == "allocations.one"
         assert "did you mean API_KEY?" in caught.value.hint.replace("`", "")
-        assert "secret set API_KEI" in caught.value.hint
+        assert "secrets set API_KEI" in caught.value.hint
     assert not Deployment.objects.exists()
     place.ask(place.alice, "secret/set", Name="BINARY", SecretBase64="AP8=")
     with pytest.raises(Refusal, match="BINARY is no text"):

@@ -140,7 +140,7 @@ def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: Pla
         AllocationTerminals().open_volume(transfer.copy_id, ExecCommand(files="look", argv=("/", "0", "1")))
     refused("not_copied", place, "copy", Name="backup", As="third")
     for name in ("data", "backup"):
-        assert f"volume cancel {transfer.pk}" in refused("volume_copied", place, "delete", Name=name)
+        assert f"volumes cancel {transfer.pk}" in refused("volume_copied", place, "delete", Name=name)
     (place.folder("data") / "notes").write_text("the last words")
     world.ended(writer, "exited")
     assert place.worked(transfer.pk).state == TransferState.DONE

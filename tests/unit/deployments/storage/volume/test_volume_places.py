@@ -236,7 +236,7 @@ def test_a_volume_without_its_files_holds_until_it_is_deleted(three: tuple[Node,
     data_at(three[0], owner)
     sync_volume_rows(three[0], (), timezone.now())
     refused = deployed(three[0], owner, database())
-    assert "the files of the volume data" in refused.reason and "volume delete data" in refused.reason
+    assert "the files of the volume data" in refused.reason and "volumes delete data" in refused.reason
     waiting = deployed(three[0], owner, database(), queue=True)
     assert waiting.queued_at is not None
     delete_volume(Volume.objects.get())
@@ -252,7 +252,7 @@ def test_an_attempt_waits_for_a_folder_that_is_gone(three: tuple[Node, Node, Nod
     folder.rmdir()
     allocation_start(allocation.pk)
     allocation.refresh_from_db()
-    assert allocation.status == "pending" and allocation.progress.endswith("volume delete data")
+    assert allocation.status == "pending" and allocation.progress.endswith("volumes delete data")
     allocation_start(allocation.pk)
     assert allocation.deployment.events.filter(text__contains="files are gone").count() == 1
     assert not folder.exists()

@@ -211,4 +211,4 @@ def test_what_lies_in_volumes_counts_for_their_owners_quota(place: Place) -> Non
     assert sum_quota_usage([place.alice, place.bob])[place.alice.pk].disk_bytes == 3 * GIB
     (reason,) = list_quota_violations(place.alice, Demand((Resources(1, 1, 2 * GIB),)))
     assert "3 GiB used (3 GiB of it in volumes), 2 GiB wanted, 4 GiB allowed" in reason.message
-    assert "./dms volume list" in reason.hint
+    assert "./dms volumes list" in reason.hint

@@ -1,0 +1,22 @@
+"""Finds commands that a text spells differently from `--help`."""
+
+from __future__ import annotations
+
+import re
+
+from dmsweb.cli.help.table import spell_command
+
+# Without `./`, "dms" is a command only where a command line begins.
+_COMMAND = re.compile(
+    r"(?:\./|`|\$\(|sudo |bin/|^ {4}|^)dms(?: +--json| +--(?:home|url|token)[ =]\S+)* +([a-z][a-z-]*)(?![\w-])",
+    re.MULTILINE,
+)
+
+
+def list_misspelled_commands(text: str) -> list[str]:
+    """Return a correction for each command that lacks its noun or is a hidden alias."""
+    return [
+        f"write `{spell_command(name)}` for `{name}`"
+        for name in _COMMAND.findall(text)
+        if spell_command(name) != name
+    ]
