@@ -5,10 +5,25 @@ restapi:
   listen: "${ADDRESS}:8008"
   connect_address: "${ADDRESS}:8008"
   authentication: {username: patroni, password: "${CLUSTER_PASSWORD}"}
+  # Workloads can connect to this port, and without TLS the password would cross the network as plain text.
+  verify_client: required
+  certfile: /etc/etcd/dms.crt
+  keyfile: /etc/etcd/dms.key
+  cafile: /etc/etcd/dms.crt
+ctl:
+  certfile: /etc/etcd/dms.crt
+  keyfile: /etc/etcd/dms.key
+  cacert: /etc/etcd/dms.crt
 # Each Patroni asks only the etcd of its own machine, so a silent one delays nobody.
 # Keep `etcd`, which is version 2 of its API. With `etcd3`, Debian 12's Patroni 3.0.2 lets a primary that returns from
 # a cut overwrite the key of its successor. All writes since the failover are then lost.
-etcd: {host: "127.0.0.1:2379", use_proxies: true}
+etcd:
+  host: "127.0.0.1:2379"
+  use_proxies: true
+  protocol: https
+  cert: /etc/etcd/dms.crt
+  key: /etc/etcd/dms.key
+  cacert: /etc/etcd/dms.crt
 bootstrap:
   initdb: [{encoding: UTF8}, data-checksums]
   dcs:

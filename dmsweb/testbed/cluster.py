@@ -6,6 +6,7 @@ Like the engine of a machine, both outlive the site's software and end with thei
 from __future__ import annotations
 
 import secrets
+import shutil
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
@@ -22,6 +23,7 @@ from dmsweb.testbed.rules.plan import DATABASE_PORT, BedLayout, MachineLayout
 from dmsweb.testbed.shell import PATH, build_netns_prefix, run_program
 
 FILES = ROOT / "deploy" / "hosts"
+CERTIFICATE_FOLDER = "/etc/etcd"
 POLL_S = 0.5
 
 
@@ -33,6 +35,7 @@ def build_url(plan: BedLayout) -> str:
 
 def create(plan: BedLayout) -> None:
     """Start all members, and create the site's database as soon as a write is safe. Raises Refusal."""
+    _create_certificate(plan)
     for host in plan.hosts:
         start(plan, host)
     # The rules of the cluster admit its superuser only from the hosts.
@@ -67,7 +70,10 @@ def start(plan: BedLayout, host: MachineLayout) -> None:
         **{name: member.address for name, member in zip(("ONE", "TWO", "THREE"), plan.hosts, strict=True)},
     }
     etcd, patroni = (
-        Template((FILES / name).read_text()).substitute(values) for name in ("etcd.env", "patroni.yml")
+        Template((FILES / name).read_text())
+        .substitute(values)
+        .replace(CERTIFICATE_FOLDER, str(folder / "tls"))
+        for name in ("etcd.env", "patroni.yml")
     )
     (folder / "patroni.yml").write_text(patroni)
     variables = dict(line.split("=", 1) for line in etcd.splitlines() if not line.startswith("#"))
@@ -77,6 +83,15 @@ def start(plan: BedLayout, host: MachineLayout) -> None:
     _launch(
         host, [*database.build_setpriv_prefix(), "patroni", str(folder / "patroni.yml")], own, name="patroni"
     )
+
+
+def _create_certificate(plan: BedLayout) -> None:
+    """Give all hosts the certificate that etcd and Patroni require of their clients."""
+    first, *others = (_get_folder(host) / "tls" for host in plan.hosts)
+    addresses = (host.address for host in plan.hosts)
+    run_program("sh", str(FILES / "create-certificate.sh"), str(first), *addresses)
+    for folder in others:
+        shutil.copytree(first, folder)
 
 
 def _launch(

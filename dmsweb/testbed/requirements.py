@@ -63,8 +63,8 @@ def _list_missing_for_workers() -> list[Reason]:
 
 
 def _list_missing_for_hosts() -> list[Reason]:
-    hint = "apt-get install patroni python3-etcd etcd-server"
-    names = (name for name in ("patroni", "etcd") if not shutil.which(name, path=PATH))
+    hint = "apt-get install patroni python3-etcd etcd-server openssl"
+    names = (name for name in ("patroni", "etcd", "openssl") if not shutil.which(name, path=PATH))
     reasons = [Reason(name, f"{name} is not installed", hint=hint) for name in names]
     if not cluster.FILES.is_dir():
         reasons.append(Reason("deploy", f"{cluster.FILES} is missing", hint="run it in a checkout"))

@@ -21,6 +21,11 @@ NAME = "dms.example.org"
 AWAY_MAX_S = 120
 BUCKET = "import minio, sys; minio.Minio(sys.argv[1], *sys.argv[2:], secure=False).make_bucket('dms')"
 
+CERTIFICATE = ("--cert", "/etc/etcd/dms.crt", "--key", "/etc/etcd/dms.key")
+OTHER_CERTIFICATE = ("--cert", "/run/other/dms.crt", "--key", "/run/other/dms.key")
+# Exit codes of curl. A port that is closed or silent gives other ones.
+HANDSHAKE_FAILED, EMPTY_RESPONSE, CONNECTION_RESET = 35, 52, 56
+
 
 def blocks(machine, s3):
     """Return the page's blocks of commands, with what its reader fills in on this machine."""
@@ -33,6 +38,8 @@ def blocks(machine, s3):
         "=KEY ": f"={S3_KEYS['AWS_SECRET_ACCESS_KEY']} ",
         # The machines have no way out, and have the packages of this one.
         "apt-get install": "dpkg --status >/dev/null",
+        # They have no logins for each other either, so `copy_certificate` does this step.
+        "scp -rp /etc/etcd": ":",
     }
     for example, value in filled.items():
         assert example in text
@@ -46,6 +53,29 @@ def typed(machine, lines):
 
 def join(machine, invitation):
     typed(machine, re.search(r"\./dms site install .*", invitation)[0])
+
+
+def copy_certificate(source, target):
+    archive = typed(source, "tar -C /etc -c etcd | base64")
+    target.run("sh", "-c", "base64 -d | tar -C /etc -x", stdin=archive)
+
+
+def run_curl(host, prefix, url, *options):
+    """Request a URL from the network that the command `prefix` enters, and return curl's exit code."""
+    # With TLS 1.3 a refusal follows the handshake, and the exit code varies.
+    curl = ("curl", "-skf", "--http1.1", "--tls-max", "1.2", "--max-time", "20")
+    return host.run(*prefix, *curl, *options, url, check=False).returncode
+
+
+def assert_refuses_strangers(host, prefix, endpoint):
+    assert run_curl(host, prefix, f"http://{endpoint}") in (EMPTY_RESPONSE, CONNECTION_RESET)
+    assert run_curl(host, prefix, f"https://{endpoint}") == HANDSHAKE_FAILED
+    assert run_curl(host, prefix, f"https://{endpoint}", *OTHER_CERTIFICATE) == HANDSHAKE_FAILED
+
+
+def assert_requires_certificate(host, prefix, endpoint):
+    assert_refuses_strangers(host, prefix, endpoint)
+    assert run_curl(host, prefix, f"https://{endpoint}", *CERTIFICATE) == 0
 
 
 def bucket_on(machine):
@@ -84,9 +114,9 @@ class Lab:
 
         wait_for(is_whole, timeout_s=180, every_s=2, what="three hosts without a risk")
 
-    def deploy_on_worker(self, host, name):
+    def deploy_on(self, machine, host, name):
         nodes = json.loads(typed(host, "dms get nodes --json"))["items"]
-        (peer,) = (node["peer_id"] for node in nodes if node["name"] == self.worker.name)
+        (peer,) = (node["peer_id"] for node in nodes if node["name"] == machine.name)
         deploy = ("dms", "deploy", "-f", "-", "--name", name, "--queue", "--wait")
         host.run(*deploy, stdin=SERVICE.format(peer=peer))
 
@@ -100,12 +130,22 @@ def follow_the_guide(lab):
         )
         machine.drop_databases()  # as `create_main_cluster = false` leaves a machine
         machine.run("systemctl", "start", "docker")
+
+    def type_block(host, number):
+        # The reader's shell keeps the variables of the page's first line.
+        page = blocks(host, s3)
+        return typed(host, f"{page[0].splitlines()[0]}\n{page[number]}")
+
     for host in lab.hosts:
-        typed(host, blocks(host, s3)[0])
+        type_block(host, 0)
+    type_block(first, 1)
+    for host in (second, third):
+        copy_certificate(first, host)
+    for host in lab.hosts:
+        type_block(host, 2)
     members = ("patronictl", "-c", "/etc/patroni/config.yml", "list")
     wait_for(lambda: "Sync Standby" in first.run(*members, check=False).stdout, timeout_s=120, every_s=3)
-    on_each, on_first, _ = blocks(first, s3)
-    join(second, typed(first, f"{on_each.splitlines()[0]}\n{on_first}"))
+    join(second, type_block(first, 3))
     join(third, typed(first, "dms machines invite --host"))
     for host in lab.hosts:
         typed(first, f"dms machines onboard --node {host.name}")
@@ -121,9 +161,43 @@ def lab():
         lab.token = typed(hosts[0], "dms people token admin").strip()
         join(worker, typed(hosts[0], "dms machines invite --worker"))
         typed(hosts[0], "dms machines onboard --node four --cpu 1 --ram 3GiB --disk 1GiB --no-gpu")
-        lab.deploy_on_worker(hosts[0], "before")
+        lab.deploy_on(lab.worker, hosts[0], "before")
         lab.wait_until_whole()
         yield lab
+
+
+def test_etcd_and_patroni_refuse_a_workload(lab):
+    first, _, host = lab.hosts
+    addresses = [machine.address for machine in lab.hosts]
+    typed(host, f"sh deploy/hosts/create-certificate.sh /run/other {' '.join(addresses)}")
+    lab.deploy_on(host, first, "neighbour")
+    try:
+        # BusyBox cannot present a certificate, so the machine's curl runs in the workload's network.
+        pid = host.run("docker", "inspect", "-f", "{{.State.Pid}}", only_container(host)).stdout.strip()
+        in_workload = ("nsenter", "--target", pid, "--net")
+        # Other hosts see the address of the workload's host, which an address filter would admit.
+        assert_requires_certificate(host, in_workload, f"{first.address}:2380/version")
+        for machine in (host, first):
+            assert_requires_certificate(host, in_workload, f"{machine.address}:8008/patroni")
+        # Its own host sees the container's address, from which etcd does not even accept the right certificate.
+        assert_refuses_strangers(host, in_workload, f"{host.address}:2380/version")
+    finally:
+        typed(first, "dms delete --stop neighbour")
+    # A container with `network_mode: host` has the machine's own network.
+    for endpoint in ("127.0.0.1:2379/v2/keys", f"{host.address}:2380/version"):
+        assert_requires_certificate(host, (), endpoint)
+
+
+def test_only_etcd_and_patroni_can_read_the_key(lab):
+    for host in lab.hosts:
+        readers = [
+            user
+            for user in ("etcd", "postgres", "dms", "nobody")
+            if not host.run(
+                "runuser", "-u", user, "--", "test", "-r", "/etc/etcd/dms.key", check=False
+            ).returncode
+        ]
+        assert readers == ["etcd", "postgres"], host.name
 
 
 def test_the_site_and_its_worker_node_go_on_without_the_first_machine(lab):
@@ -132,7 +206,7 @@ def test_the_site_and_its_worker_node_go_on_without_the_first_machine(lab):
     first.run("ip", "link", "set", "eth0", "down")
     try:
         leader = lab.leader(but=first)
-        lab.deploy_on_worker(leader, "after")
+        lab.deploy_on(lab.worker, leader, "after")
         assert typed(leader, "dms exec before echo there") == "there\n"
         assert container in typed(lab.worker, "docker ps -q")
     finally:
@@ -142,7 +216,7 @@ def test_the_site_and_its_worker_node_go_on_without_the_first_machine(lab):
 
 def test_a_leader_hands_over_and_is_a_host_again_after_its_restart(lab):
     former = lab.leader()
-    typed(former, blocks(former, "")[2])
+    typed(former, blocks(former, "")[4])
     leader = lab.leader(but=former)
     former.run("systemctl", "restart", "dms")
     lab.wait_until_whole()
