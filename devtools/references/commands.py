@@ -9,19 +9,24 @@ from collections.abc import Iterator
 
 import click
 
-from devtools.references.tables import table
+from devtools.references.tables import page, table
 from dmsweb.cli.help.table import ALIASES
 from dmsweb.cli.help.text import group_command_options, group_commands_by_chapter, iter_subcommand_contexts
 from dmsweb.cli.main import cli
 
 INTRODUCTION = """\
-# Commands
+# Command-line reference
 
-`./dms COMMAND -h` prints the same texts with two examples; `python manage.py manual` generates this page from them.
-A noun alone runs its first verb. A verb whose name says enough also works without its noun, such as `./dms rollback`.
-These options work with every command, before or after its name:"""
+This page lists every command of `./dms` with its options. `./dms COMMAND -h` prints the same text with examples.
+
+    ./dms deploy compose.yaml          # everyday commands stand alone
+    ./dms deployments rollback shop    # the others are grouped under a noun
+    ./dms machines                     # a noun alone runs its first command, here `list`
+
+If the name of a command is unambiguous, as `rollback` is, the command also works without its noun. The following
+options work with every command, before or after its name:"""
 ALIASES_ABOUT = (
-    "These names come from Docker and from earlier releases. They keep their options, which `-h` lists."
+    "These aliases come from Docker and from earlier releases. Each keeps its own options, which `-h` lists."
 )
 
 
@@ -35,16 +40,16 @@ def commands_page() -> str:
         for context in sorted(contexts, key=lambda context: context.info_name == "compose"):
             blocks += _command(context, "###", seen)
     aliases = [(f"`{name}`", f"`{taught}`") for name, taught in ALIASES.items()]
-    blocks += ["## Other names", ALIASES_ABOUT, table(("name", "see"), aliases)]
-    return "\n\n".join(filter(None, blocks)) + "\n"
+    blocks += ["## Aliases", ALIASES_ABOUT, table(("alias", "see"), aliases)]
+    return page(*filter(None, blocks))
 
 
 def _command(context: click.Context, heading: str, seen: dict[click.Command, str]) -> Iterator[str]:
-    """Yield the blocks of a command, and those of the commands below it. A verb with two places is explained once."""
+    """Yield the blocks of a command, and those of the commands below it. A repeated command is explained once."""
     command, path = context.command, context.command_path
     yield f"{heading} {path.removeprefix('./')}"
     if seen.setdefault(command, path) != path:
-        yield f"As `{seen[command]}`."
+        yield f"This command is the same as `{seen[command]}`."
         return
     if not isinstance(command, click.Group):
         yield "    " + " ".join([path, *command.collect_usage_pieces(context)])

@@ -1,4 +1,4 @@
-"""The table of Compose's members: all that the translation knows, with the notes of `compose.toml`."""
+"""The table of Compose's fields: all that the translation knows, with the notes of `compose.toml`."""
 
 from __future__ import annotations
 
@@ -8,12 +8,26 @@ from deployments.spec.translate import compose_fields
 from devtools.references.tables import declared, page, table
 
 INTRODUCTION = """\
-# Members of a compose file
+# Compose file compatibility
 
-`python manage.py manual` generates this page. [Compose files](compose.md) has the rules that hold for all members.
+Use this page to check whether a field of your compose file works as it does with Docker Compose.
+[Compose files](compose.md) explains how a project is deployed.
 
-*Same* means as in Compose. *Owner* means the same once the node's owner [allows](../operating/machines.md#allowances) it. A member
-that is *not carried* has no effect, and `deploy` lists it."""
+```yaml
+services:
+  web:
+    image: nginx                 # same
+    cap_add: [NET_ADMIN]         # needs allowance
+    mem_limit: 256m              # differs: the memory is also reserved
+    logging: {driver: syslog}    # ignored
+```
+
+| support | meaning |
+|---|---|
+| same | The field works as in Docker Compose, apart from what its note says. |
+| needs allowance | The field works once the machine's owner [allows](../operating/machines.md#allowances) it. |
+| differs | The field works differently, and its note says how. |
+| ignored | The field has no effect, and `./dms deploy` warns about it. |"""
 
 
 def compose_page() -> str:
@@ -21,17 +35,17 @@ def compose_page() -> str:
     notes = declared("compose")
     return page(
         INTRODUCTION,
-        "## Members of a service",
+        "## Service fields",
         _table(compose_fields.SERVICE, notes["service"]),
-        "## Members of the file",
+        "## Top-level fields",
         _table(compose_fields.ROOT, notes["root"]),
     )
 
 
 def _table(known: Set[str], notes: list[dict[str, str]]) -> str:
-    rows = [(note["names"].split(), note["here"], note.get("detail", "")) for note in notes]
+    rows = [(note["names"].split(), note["support"], note.get("detail", "")) for note in notes]
     plain = sorted(set(known).difference(*(names for names, _, _ in rows)))
     cells = [
         (", ".join(f"`{name}`" for name in names), *rest) for names, *rest in [(plain, "same", ""), *rows]
     ]
-    return table(("member", "here", "detail"), cells)
+    return table(("field", "support", "notes"), cells)

@@ -1,4 +1,4 @@
-"""The reference of an ensemble's members, from the schema that the parser declares."""
+"""The reference of an ensemble's fields, from the schema that the parser declares."""
 
 from __future__ import annotations
 
@@ -10,10 +10,33 @@ from deployments.spec.ensemble.workload.execution_reader import SHAPES
 from devtools.references.tables import page, table
 
 INTRODUCTION = """\
-# Members of an ensemble
+# Ensemble file reference
 
-`python manage.py manual` generates this page from the [schema](../ensemble.schema.json). [Ensembles](ensembles.md) has the
-rules. A duration is a text such as `10s`, `1m30s` or `2d`; a bare number is in nanoseconds."""
+This page lists every field of an ensemble, the YAML or JSON file that describes a deployment.
+[Ensembles](ensembles.md) explains how the fields work together, and editors can use the
+[JSON Schema](../ensemble.schema.json).
+
+Each heading is a path in the file, without the names that you choose. For example, `cores` in this file is described
+under [allocations.resources.cpu](#allocationsresourcescpu):
+
+```yaml
+allocations:
+  web:
+    type: service
+    executor: docker
+    resources:
+      cpu: {cores: 0.5}
+      ram: {size: 256MiB}
+      disk: {size: 1GiB}
+    execution: {type: docker, image: nginx}
+    healthcheck: {type: tcp, port: 80, interval: 10s}
+nodes:
+  main:
+    allocations: [web]
+```
+
+Write a duration with its unit, such as `10s`, `1m30s` or `2d`, because a bare number means nanoseconds. A description
+that begins with an executor or a type, such as "docker:" or "task:", applies only to that executor or type."""
 # The schema ends the description of every duration with these words.
 DURATION = ", such as 30s; a bare number is nanoseconds"
 KINDS = {"array": "list", "object": "map", "string": "text", "integer": "number", "boolean": "true or false"}
@@ -24,35 +47,35 @@ Schema = Mapping[str, Any]
 def ensemble_page() -> str:
     """Return the page in Markdown."""
     executors = [
-        (f"`{name}`", ", ".join(f"`{member}`" for member in sorted(shape.known - {"type"})))
+        (f"`{name}`", ", ".join(f"`{field}`" for field in sorted(shape.known - {"type"})))
         for name, shape in SHAPES.items()
     ]
     return page(
         INTRODUCTION,
         *_section("", ensemble_schema(), []),
-        "## Members of each executor",
-        "An `execution` has only the members of its executor. With `null`, it may have any, and nothing runs.",
-        table(("executor", "members"), executors),
+        "## Fields by executor",
+        "`execution` accepts only the fields of its executor. The executor `null` accepts any, and runs nothing.",
+        table(("executor", "fields"), executors),
     )
 
 
 def _section(path: str, schema: Schema, seen: list[tuple[Schema, str]]) -> Iterator[str]:
     """Yield the table of a map, and then those of the maps inside it. Equal maps are listed once."""
-    members = schema["properties"]
+    fields = schema["properties"]
     yield f"{'###' if path.count('.') > 1 else '##'} {path or 'Root'}"
-    if same := next((other for known, other in seen if known == members), None):
-        yield f"It has the members of `{same}`."
+    if same := next((other for known, other in seen if known == fields), None):
+        yield f"The fields are the same as in `{same}`."
         return
-    seen.append((members, path))
-    rows = [_row(name, member, name in schema.get("required", ())) for name, member in members.items()]
-    yield table(("member", "value", "meaning", "default"), rows)
-    for name, member in members.items():
-        if inner := _map_in(member):
+    seen.append((fields, path))
+    rows = [_row(name, field, name in schema.get("required", ())) for name, field in fields.items()]
+    yield table(("field", "value", "meaning", "default"), rows)
+    for name, field in fields.items():
+        if inner := _map_in(field):
             yield from _section(f"{path}.{name}".lstrip("."), inner, seen)
 
 
 def _map_in(schema: Schema) -> Schema | None:
-    """Return the map with known members that a member is, or that its items are."""
+    """Return the map with known fields that a field is, or that its items are."""
     if "properties" in schema:
         return schema
     if schema.get("$ref"):
@@ -66,21 +89,21 @@ def _map_in(schema: Schema) -> Schema | None:
     return next(filter(None, map(_map_in, candidates)), None)
 
 
-def _row(name: str, member: Schema, required: bool) -> tuple[str, str, str, str]:
-    about = str(member.get("description", ""))
+def _row(name: str, field: Schema, required: bool) -> tuple[str, str, str, str]:
+    about = str(field.get("description", ""))
     meaning = about.removesuffix(DURATION).replace("*", r"\*")
-    default = member.get("default")
+    default = field.get("default")
     written = "" if default is None else f"`{str(default).lower() if isinstance(default, bool) else default}`"
-    value = "duration" if about.endswith(DURATION) else _value(member)
+    value = "duration" if about.endswith(DURATION) else _value(field)
     return f"`{name}`", value, meaning, "required" if required else written
 
 
-def _value(member: Schema) -> str:
-    if "enum" in member:
-        return ", ".join(f"`{word}`" for word in member["enum"])
-    if "anyOf" in member:
-        return " or ".join(dict.fromkeys(filter(None, map(_value, member["anyOf"]))))
-    if member.get("maximum", 2**31) < 2**31 - 1 and "minimum" in member:
-        return f"{member['minimum']:,.15g} to {member['maximum']:,.15g}"
-    kinds = member.get("type", "object" if "$ref" in member else ())
+def _value(field: Schema) -> str:
+    if "enum" in field:
+        return ", ".join(f"`{word}`" for word in field["enum"])
+    if "anyOf" in field:
+        return " or ".join(dict.fromkeys(filter(None, map(_value, field["anyOf"]))))
+    if field.get("maximum", 2**31) < 2**31 - 1 and "minimum" in field:
+        return f"{field['minimum']:,.15g} to {field['maximum']:,.15g}"
+    kinds = field.get("type", "object" if "$ref" in field else ())
     return " or ".join(KINDS.get(kind, kind) for kind in ([kinds] if isinstance(kinds, str) else kinds))

@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 from capabilities.config.numbers import Numbers
+from devtools.references.tables import page
 from devtools.references.variables import GROUPS, Variable
 
 INTRODUCTION = """\
 # Environment variables
 
-These are the settings that an operator may want to change. A site reads them when it starts; [Settings](../operating/settings.md)
-says where to write them. `python manage.py manual` generates this page.
+Environment variables configure a site. The site reads them when it starts, so restart it after a change. This example
+uses another port, and keeps logs for 60 days:
 
-A name that ends in `_S` takes seconds, and one that ends in `_BYTES` takes bytes. `DATABASE_URL_FILE`, `REDIS_URL_FILE`
-and `DMS_SECRET_KEY_FILE` name a file that contains the value. Every further number of `capabilities/config/numbers.py`
-works in the same way, as `DMS_` and its name in capitals; the pages of the topics name some of them."""
+    DMS_PORT=9000 DMS_LOG_KEPT_S=5184000 ./dms up
+
+For a site that is installed as a service, write the variables into `/etc/dms/environment`. For a site in containers,
+write them into `deploy/.env`. Some values can also be set in the browser: see [Settings](../operating/settings.md).
+
+A name that ends in `_S` takes seconds, and a name that ends in `_BYTES` takes bytes. To keep a password out of the
+environment, set `DATABASE_URL_FILE`, `REDIS_URL_FILE` or `DMS_SECRET_KEY_FILE` to a file that contains the value.
+
+[Default limits](numeric-limits.md) lists more variables. You can also override every other number in
+`capabilities/config/numbers.py`, with `DMS_` followed by its name in capitals."""
 UNITS = {
     "_S": ((86_400, "day"), (3_600, "hour"), (60, "minute")),
     "_BYTES": ((1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")),
@@ -29,7 +37,7 @@ def environment_page() -> str:
             for variable in variables
         ]
         blocks += [f"## {title}", "\n".join(["| variable | default | meaning |", "|---|---|---|", *rows])]
-    return "\n\n".join(blocks) + "\n"
+    return page(*blocks)
 
 
 def _default(variable: Variable) -> str:

@@ -8,16 +8,21 @@ from deployments.spec.template.services import FILES_MAX
 from devtools.references.tables import amount, declared, page, table, variable
 
 INTRODUCTION = """\
-# Limits in numbers
+# Default limits
 
-`python manage.py manual` generates this page. [Limits](limits.md) has the rules. An operator changes a limit with its
-[variable](environment.md)."""
+This page lists the maximum sizes, counts and rates that a site accepts. Use it when an error says that a limit is
+reached. [Limits](limits.md) explains how limits are enforced and shared.
+
+To change a limit, start the site with the [environment variable](environment.md) from its row. A limit without a
+variable is fixed. This example allows each person 500 schedules:
+
+    DMS_SCHEDULES_MAX_COUNT=500 ./dms up"""
 FILES = """\
-The size of a file holds for an ensemble, also with its placeholders resolved or as the translation of a project. It
-holds for a compose file and a file of variables, too. A Dockerfile and a file of a template have at most 1 MiB,
-whatever the variable says."""
-# The readers of single members have these. test_input_limits.py holds each against its reader.
-OF_MEMBERS = (
+The file size limit applies to ensembles, compose files and `.env` files. An ensemble must also fit after its
+placeholders are resolved, or after it is translated from a compose project. A Dockerfile and each file of a template
+are always limited to 1 MiB."""
+# Limits of single fields. test_input_limits.py checks each against its parser.
+FIELD_LIMITS = (
     (200, "errors that are listed"),
     (512, "characters in the name of an image"),
     (2_048, "characters in the `endpoint` of a health check"),
@@ -31,7 +36,7 @@ OF_MEMBERS = (
     (100, "`redundancy` of a node"),
     (FILES_MAX, "files in a repository of templates"),
 )
-OF_DOCUMENTS = (
+DOCUMENT_LIMITS = (
     ("ensemble_max_depth", "levels of maps and lists"),
     ("ensemble_max_aliases", "aliases"),
     ("ensemble_max_nodes", "values after the expansion of aliases"),
@@ -45,12 +50,12 @@ def limits_page() -> str:
     fixed = [
         (limit.most, limit.what) for limit in vars(limits).values() if isinstance(limit, limits.ParserLimit)
     ]
-    of_input = [
+    input_rows = [
         (f"{Numbers.ensemble_max_bytes >> 10:,}", "KiB in a file", variable("ensemble_max_bytes")),
-        *((amount(name), what, variable(name)) for name, what in OF_DOCUMENTS),
-        *((f"{most:,}", what, "") for most, what in (*fixed, *OF_MEMBERS)),
+        *((amount(name), what, variable(name)) for name, what in DOCUMENT_LIMITS),
+        *((f"{most:,}", what, "") for most, what in (*fixed, *FIELD_LIMITS)),
     ]
-    blocks = [INTRODUCTION, "## Input", FILES, table(("most", "of what", "variable"), of_input)]
+    blocks = [INTRODUCTION, "## Input", FILES, table(("maximum", "what is counted", "variable"), input_rows)]
     for title, listed in declared("limits").items():
         rows = [(what, amount(name), variable(name)) for group in listed for name, what in group.items()]
         blocks += [f"## {title}", table(("limit", "default", "variable"), rows)]

@@ -6,20 +6,26 @@ from devtools.references.tables import declared, page, table
 from node.notice.rules.kinds import NOTICE_KIND_INFO, Kind, Way, is_kind_enabled
 
 INTRODUCTION = """\
-# When a notice is sent
+# Notification types
 
-`python manage.py manual` generates this page. [Notices](notifications.md) says how they reach you, and
-[what stays quiet](notifications.md#what-stays-quiet)."""
+This page lists the events about which the site notifies you. Use the type names to choose what a channel receives. This
+example limits your mail to failures and crash loops:
+
+    ./dms activity notice set mail --kinds failed,restarting
+
+The site sends one notification for a lasting problem. The column "not repeated until" says what must happen before the
+same problem is reported again. [Notifications](notifications.md) explains how to set up channels, and
+[which events send nothing](notifications.md#what-stays-quiet)."""
 CERTIFICATES = """\
-The site reads its own certificate, and connects to its https address to read that of the proxy.
-`DMS_CERTIFICATE_ANSWER_S=0` turns the connection off."""
+To find expiring certificates, the site reads its own certificate, and connects to its HTTPS address to read the
+certificate of the reverse proxy. `DMS_CERTIFICATE_ANSWER_S=0` turns that connection off."""
 
 
 def notices_page() -> str:
     """Return the page in Markdown."""
     return page(
         INTRODUCTION,
-        "## For a person",
+        "## For every user",
         _table(operators=False),
         "## For an operator",
         _table(operators=True),
@@ -40,4 +46,4 @@ def _table(*, operators: bool) -> str:
         if NOTICE_KIND_INFO[kind].operators == operators
         for occasion in occasions[kind]
     ]
-    return table(("kind", "is sent when", "is one notice until", "by mail at first"), rows)
+    return table(("type", "sent when", "not repeated until", "mailed by default"), rows)

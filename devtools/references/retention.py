@@ -22,14 +22,18 @@ from capabilities.retention import (
 from devtools.references.tables import amount, page, table, variable
 
 INTRODUCTION = """\
-# Retention: how long data is kept
+# Data retention
 
-An ended deployment stays for {deployment}, with its versions and its timeline. `DMS_DEPLOYMENT_KEPT_S=0` keeps it until
-you delete it. [Environment variables](../reference/environment.md) has the times of logs, results, uploaded files and images.
+The site deletes old records automatically, so that its database does not grow without limit. An ended deployment is
+kept for {deployment}, with its versions and its timeline. To change a period, start the site with the variable from the
+table below. This example keeps deployments until you delete them, and the audit log for two years:
 
-The worker deletes expired rows once an hour (`DMS_RETENTION_SWEEP_S`). SQLite's file does not shrink, but reuses the
-space. Run `VACUUM` while the site is down if the file was once much larger. `python manage.py manual` generates this
-page."""
+    DMS_DEPLOYMENT_KEPT_S=0 DMS_AUDIT_KEPT_S=63072000 ./dms up
+
+Logs, results, uploaded files and images have [their own retention periods](../reference/environment.md#data-retention).
+
+The worker deletes expired rows once an hour (`DMS_RETENTION_SWEEP_S`). An SQLite file reuses the freed space, but does
+not shrink. To shrink the file, stop the site and run SQLite's `VACUUM` on it."""
 NUMBER = re.compile(r"NUMBERS\.(\w+)")
 
 
@@ -49,10 +53,10 @@ def retention_page() -> str:
         INTRODUCTION.format(deployment=amount("deployment_kept_s")),
         "## Rows that expire",
         table(("table", "rule", "default"), expiring),
-        "## Rows that go with another",
-        table(("table", "goes with"), following),
-        "## Rows that stay",
-        table(("table", "reason"), staying),
+        "## Rows that are deleted with their parent",
+        table(("table", "parent"), following),
+        "## Rows that do not expire",
+        table(("table", "what limits its size"), staying),
     )
 
 

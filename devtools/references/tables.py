@@ -8,6 +8,7 @@ from pathlib import Path
 
 from capabilities.config.numbers import Numbers
 
+FOOTER = "*`python manage.py manual` generates this page from the code.*"
 UNITS = {
     "s": ((86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second")),
     "bytes": ((1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")),
@@ -15,8 +16,8 @@ UNITS = {
 
 
 def page(*blocks: str) -> str:
-    """Return the blocks as one text."""
-    return "\n\n".join(blocks) + "\n"
+    """Join the blocks into a page that ends with the note that it is generated."""
+    return "\n\n".join([*blocks, FOOTER]) + "\n"
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -31,7 +32,7 @@ def declared(name: str) -> dict[str, list[dict[str, str]]]:
 
 
 def amount(name: str) -> str:
-    """Return the default of a member of `Numbers`, in the largest unit that divides it."""
+    """Return the default of a field of `Numbers`, in the largest unit that divides it."""
     value = getattr(Numbers, name)
     ending = "" if name.endswith("_per_s") else name.rpartition("_")[2]
     for size, unit in UNITS.get(ending, ()):
@@ -41,5 +42,5 @@ def amount(name: str) -> str:
 
 
 def variable(name: str) -> str:
-    """Return the environment variable that overrides a member of `Numbers`."""
+    """Return the environment variable that overrides a field of `Numbers`."""
     return f"`DMS_{name.upper()}`"

@@ -8,11 +8,17 @@ from devtools.references.tables import page, table
 from dmsweb.launch.doctor.upgrade import load_upgrade_steps
 
 INTRODUCTION = """\
-# Steps of an upgrade
+# Upgrade notes by release
 
-Take the steps of your former release, and those of all later ones. `./dms doctor` names a step that is marked *yes* if
-it applies to your site. Judge the others yourself. [Upgrade](upgrade.md) has the procedure, and
-`python manage.py manual` generates this page."""
+Some upgrades change how a site behaves, and need a step from you. Read the section of the release that you upgrade
+from, and the sections of all later releases. For example, an upgrade from 0.3 needs the sections for 0.3 and 0.4.
+[Upgrade](upgrade.md) describes the upgrade itself.
+
+After the upgraded site has started, this command lists the steps that apply to it:
+
+    ./dms doctor
+
+The command detects only the cases that are marked *yes*. Check the other cases yourself."""
 
 
 def upgrade_page() -> str:
@@ -20,5 +26,8 @@ def upgrade_page() -> str:
     blocks = [INTRODUCTION]
     for release, group in groupby(load_upgrade_steps(), key=lambda step: step.release):
         rows = [(step.have, step.do, "yes" if step.sign else "no") for step in group]
-        blocks += [f"## From release {release}", table(("if you have", "do this", "doctor knows"), rows)]
+        blocks += [
+            f"## From release {release}",
+            table(("if you have", "do this", "detected by `doctor`"), rows),
+        ]
     return page(*blocks)

@@ -16,281 +16,388 @@ class Variable(NamedTuple):
 V = Variable
 GROUPS: dict[str, list[Variable]] = {
     "The site": [
-        V("DMS_HOME", "the [folder with all data](../operating/install.md#the-home)", "`~/.dms`"),
-        V("DMS_SITE_NAME", "the name of a new site", "the host name"),
-        V("DMS_PORT", "the port; 0 chooses a free one and keeps it", "the last one, otherwise 8765"),
-        V("DMS_PASSPHRASE", "the passphrase of the keystore", "`secrets/passphrase`"),
-        V("DMS_SECRET_KEY", "Django's secret key", "`secrets/django`"),
+        V(
+            "DMS_HOME",
+            "The [folder with all data](../operating/install.md#the-home) of the site.",
+            "`~/.dms`",
+        ),
+        V("DMS_SITE_NAME", "The name of a new site.", "the host name"),
+        V(
+            "DMS_PORT",
+            "The port of the site. `0` chooses a free port and keeps it.",
+            "the last port used, otherwise 8765",
+        ),
+        V("DMS_PASSPHRASE", "The passphrase of the keystore.", "`secrets/passphrase`"),
+        V("DMS_SECRET_KEY", "Django's secret key.", "`secrets/django`"),
         V(
             "DMS_WEB_PROCESSES",
-            "the [web processes](../operating/processes.md#more-processes) of `./dms up`, up to 64",
+            "The number of [web processes](../operating/processes.md#more-processes) that `./dms up` "
+            "starts, up to 64.",
         ),
-        V("DMS_WORKER_PROCESSES", "its workers, up to 64"),
-        V("DMS_READY_TIMEOUT_S", "A start fails after this time without progress."),
-        V("DMS_HOME_MIN_FREE_BYTES", "With less free disk, the node takes no new work."),
+        V("DMS_WORKER_PROCESSES", "The number of workers that `./dms up` starts, up to 64."),
+        V("DMS_READY_TIMEOUT_S", "Starting the site fails after this time without progress."),
+        V("DMS_HOME_MIN_FREE_BYTES", "A node with less free disk space accepts no new work."),
         V(
             "DMS_STORAGE_ANSWER_S",
-            "The [site's storage](../operating/high-availability.md#the-sites-storage) counts as silent after this time.",
+            "The timeout for a request to the "
+            "[site's storage](../operating/high-availability.md#the-sites-storage).",
         ),
     ],
     "Address and TLS": [
         V(
             "DMS_PUBLIC_URL",
-            "the address [behind a proxy](../operating/install.md#behind-a-proxy-with-tls); "
-            "`https://` turns on secure cookies, HSTS and redirects",
+            "The site's URL [behind a reverse proxy](../operating/install.md#behind-a-proxy-with-tls). An "
+            "`https://` URL turns on secure cookies, HSTS and redirects.",
         ),
         V(
             "DMS_APPS_DOMAIN",
-            "the domain below which [services have names](ports-and-domains.md#names-for-services)",
+            "The domain under which [services get their host names](ports-and-domains.md#names-for-services).",
         ),
-        V("DMS_ALLOWED_HOSTS", "further host names, separated by commas"),
-        V("DMS_TRUSTED_PROXIES", "proxies whose `X-Forwarded-For` the site believes", "`127.0.0.1,::1`"),
+        V("DMS_ALLOWED_HOSTS", "Additional host names of the site, separated by commas."),
+        V(
+            "DMS_TRUSTED_PROXIES",
+            "The proxies whose `X-Forwarded-For` header the site trusts.",
+            "`127.0.0.1,::1`",
+        ),
         V(
             "DMS_TLS",
-            "`self`: listen with the [site's own certificate](../operating/pooling.md#addresses-and-tls)",
+            "`self` serves HTTPS with the [site's own certificate](../operating/pooling.md#addresses-and-tls).",
         ),
-        V("DMS_HSTS_S", "how long browsers insist on https; 0 turns HSTS off", "a year"),
-        V("DMS_HSTS_SUBDOMAINS", "`1` extends HSTS to all subdomains, which is hard to undo", "off"),
-        V("DMS_HSTS_PRELOAD", "`1` allows preloading, which is hard to undo", "off"),
+        V("DMS_HSTS_S", "How long browsers insist on HTTPS. `0` turns HSTS off.", "a year"),
+        V("DMS_HSTS_SUBDOMAINS", "`1` extends HSTS to all subdomains, which is hard to undo.", "off"),
+        V("DMS_HSTS_PRELOAD", "`1` allows HSTS preloading, which is hard to undo.", "off"),
     ],
     "Database and broker": [
         V(
             "DATABASE_URL",
-            "`postgresql://user:password@host:5432/name`; the commands that open the database need it, too: "
-            "`up`, `user`, `role`, `team`, `cap`, `audit`, `backup`",
+            "A PostgreSQL database: `postgresql://user:password@host:5432/name`. Also set it for the "
+            "commands that open the database: `up`, `people` (with `roles`, `team` and `cap`), `activity` "
+            "and `site backup`.",
             "SQLite in the home",
         ),
         V(
             "DMS_FAILOVER",
-            "`1` makes [leases](../operating/high-availability.md#times) long enough for a failover of the database",
+            "`1` makes [leases](../operating/high-availability.md#times) long enough for a failover of "
+            "the database.",
             "`1` under `up` and `worker` with several hosts, or several servers in `DATABASE_URL`",
         ),
-        V("REDIS_URL", "another broker; `rediss://..?ssl_ca_certs=FILE` uses TLS", "the site's own Redis"),
-        V("DMS_BROKER_LISTEN", "`ADDRESS:PORT` of the own Redis, which gets a password", "a private socket"),
-        V("DMS_WORKER_DATABASE_URL", "the database's address for worker nodes", "`DATABASE_URL`"),
-        V("DMS_WORKER_REDIS_URL", "the broker's address for worker nodes", "`REDIS_URL`"),
+        V(
+            "REDIS_URL",
+            "An external Redis as the broker. `rediss://..?ssl_ca_certs=FILE` uses TLS.",
+            "the site's own Redis",
+        ),
+        V(
+            "DMS_BROKER_LISTEN",
+            "The `ADDRESS:PORT` of the site's own Redis, which then gets a password.",
+            "a private socket",
+        ),
+        V("DMS_WORKER_DATABASE_URL", "The database URL that worker nodes use.", "`DATABASE_URL`"),
+        V("DMS_WORKER_REDIS_URL", "The broker URL that worker nodes use.", "`REDIS_URL`"),
     ],
     "Backups": [
-        V("DMS_BACKUP_PROOF_S", "the time between two [proofs](../operating/backup.md#the-proof)"),
-        V("DMS_BACKUP_PROOF_BYTES", "A proof restores volumes up to this size together."),
-        V("DMS_BACKUP_RECENT_S", "Younger backups stay whatever the keep rules say."),
-        V("DMS_BACKUP_LATE_S", "A backup that has not ended so long after its time is overdue."),
+        V("DMS_BACKUP_PROOF_S", "The interval between [restore tests](../operating/backup.md#the-proof)."),
+        V("DMS_BACKUP_PROOF_BYTES", "The total size of the volumes that one restore test restores."),
+        V("DMS_BACKUP_RECENT_S", "Backups younger than this are kept, regardless of the retention rules."),
+        V(
+            "DMS_BACKUP_LATE_S",
+            "A backup is overdue if it has not finished this long after its scheduled time.",
+        ),
         V(
             "DMS_RECOVERY_AGAIN_S",
-            "the first pause after a failed [recovery](volume-backups.md#when-a-machine-is-lost)",
+            "The delay before the first retry of a failed "
+            "[recovery from backups](volume-backups.md#when-a-machine-is-lost).",
         ),
-        V("DMS_BACKUP_STEP_S", "the longest time for saving or restoring one volume"),
+        V("DMS_BACKUP_STEP_S", "The timeout for backing up or restoring one volume."),
     ],
     "Mail": [
-        V("DMS_EMAIL_HOST", "the SMTP server; without one the site sends no mail"),
-        V("DMS_EMAIL_PORT", "its port", "587"),
-        V("DMS_EMAIL_USER", "the login there"),
-        V("DMS_EMAIL_PASSWORD", "its password"),
-        V("DMS_EMAIL_TLS", "`0` turns STARTTLS off", "on"),
-        V("DMS_EMAIL_FROM", "the sender", "`dms@` and the site's host"),
+        V("DMS_EMAIL_HOST", "The SMTP server. Without a server, the site sends no mail."),
+        V("DMS_EMAIL_PORT", "The port of the SMTP server.", "587"),
+        V("DMS_EMAIL_USER", "The SMTP user name."),
+        V("DMS_EMAIL_PASSWORD", "The SMTP password."),
+        V("DMS_EMAIL_TLS", "`0` turns STARTTLS off.", "on"),
+        V("DMS_EMAIL_FROM", "The sender's address.", "`dms@` and the site's host"),
     ],
-    "Login": [
+    "Login and single sign-on": [
         V(
             "DMS_OIDC_ISSUER",
-            "the address of an [identity provider](../operating/users.md#identity-provider)",
+            "The issuer URL of an OpenID Connect provider for "
+            "[single sign-on](../operating/users.md#identity-provider).",
         ),
-        V("DMS_OIDC_CLIENT_ID", "the site's id at the provider"),
-        V("DMS_OIDC_CLIENT_SECRET", "its secret"),
-        V("DMS_OIDC_NAME", "the provider's name on the login page", "single sign-on"),
-        V("DMS_OIDC_SCOPE", "Some providers send groups only for one more word.", "`openid profile email`"),
-        V("DMS_OIDC_GROUPS", "[roles and teams by group](../operating/users.md#groups-of-the-provider)"),
-        V("DMS_OIDC_GROUPS_CLAIM", "the claim with the groups", "`groups`"),
+        V("DMS_OIDC_CLIENT_ID", "The site's client ID at the provider."),
+        V("DMS_OIDC_CLIENT_SECRET", "The site's client secret."),
+        V("DMS_OIDC_NAME", "The provider's name on the login page.", "single sign-on"),
+        V(
+            "DMS_OIDC_SCOPE",
+            "The scopes to request. Some providers send groups only with an additional scope.",
+            "`openid profile email`",
+        ),
+        V(
+            "DMS_OIDC_GROUPS",
+            "The [mapping of the provider's groups](../operating/users.md#groups-of-the-provider) to "
+            "roles and teams.",
+        ),
+        V("DMS_OIDC_GROUPS_CLAIM", "The claim that contains the groups.", "`groups`"),
         V(
             "DMS_OIDC_OMITS_EMPTY_GROUPS",
-            "`1`: the provider omits the claim of a person without groups",
+            "Set it to `1` if the provider omits that claim for a person without groups.",
             "off",
         ),
-        V("DMS_OIDC_LOGIN_MAX_S", "how long a login through the provider lasts"),
-        V("DMS_API_TOKEN_LIFETIME_S", "the usual life of an API token"),
-        V("DMS_API_TOKEN_LIFETIME_MAX_S", "the longest one"),
-        V("DMS_LOGINS_PER_MINUTE_OF_ADDRESS", "Raise it if a whole class shares one IP address."),
+        V("DMS_OIDC_LOGIN_MAX_S", "How long a login through the provider lasts."),
+        V("DMS_API_TOKEN_LIFETIME_S", "The default lifetime of an API token."),
+        V("DMS_API_TOKEN_LIFETIME_MAX_S", "The maximum lifetime of an API token."),
+        V(
+            "DMS_LOGINS_PER_MINUTE_OF_ADDRESS",
+            "Logins per minute from one IP address. Raise it if many people share an address.",
+        ),
     ],
     "Workloads": [
         V(
             "DOCKER_HOST",
-            "the [container engine](../operating/container-engines.md)",
+            "The address of the [container engine](../operating/container-engines.md).",
             "`/var/run/docker.sock`",
         ),
-        V("DMS_REGISTRY_LOGIN_FOR_PEERS", "`1`: work of other sites may use your `docker login`", "off"),
+        V(
+            "DMS_REGISTRY_LOGIN_FOR_PEERS",
+            "`1` lets workloads of other sites pull images with your `docker login`.",
+            "off",
+        ),
         V(
             "DMS_GUEST_REGISTRIES",
-            "[private registries](../operating/container-engines.md#images-and-registries) for other sites",
+            "The "
+            "[registries in your private network](../operating/container-engines.md#images-and-registries) "
+            "from which workloads of other sites may pull.",
         ),
         V(
             "DMS_FIREWALL",
-            "`off`: the node has no [firewall](../operating/firewall.md), and guests reach what the machine reaches",
+            "`off` disables the node's [firewall](../operating/firewall.md). Workloads of other sites "
+            "then reach everything that the machine reaches.",
             "on",
         ),
         V(
             "DMS_DOWNLOAD_HOSTS",
-            "private hosts for [downloads](files.md#from-the-web) and webhooks, separated by commas",
+            "The private hosts that [downloads](files.md#from-the-web) and webhooks may reach, separated "
+            "by commas.",
         ),
-        V("DMS_HOOK_CALLS_BURST", "calls that one [hook](deploy-hooks.md) takes at once"),
+        V(
+            "DMS_HOOK_CALLS_BURST",
+            "The number of calls that one [deploy hook](deploy-hooks.md) accepts in a burst.",
+        ),
         V(
             "DMS_PRIVATE_SUBNETS",
-            "the range for the [networks](networking.md#subnets) of deployments",
+            "The address range for the [networks](networking.md#subnets) of deployments.",
             "`10.216.0.0/13`",
         ),
         V(
             "DMS_DOCKER_SUBNETS",
-            "the range for [subnets that other sites choose](networking.md#which-subnets-a-node-accepts)",
+            "The address range for "
+            "[subnets that other sites choose](networking.md#which-subnets-a-node-accepts).",
             "`10.213.0.0/16`",
         ),
         V(
             "DMS_PORTS_BIND",
-            "the address on which [public ports](../operating/machines.md#ports) listen",
+            "The address on which [public ports](../operating/machines.md#ports) listen.",
             "all",
         ),
         V(
             "DMS_GPU_ROOT",
-            "the folder below which the node looks for the files of GPU drivers; for simulations",
+            "The root folder in which the node looks for GPU driver files. It is meant for simulations.",
             "/",
         ),
         V(
             "DMS_GEOIP_MMDB",
-            "a database with which the node finds its [location](../operating/machines.md#location)",
+            "A GeoIP database from which the node determines its [location](../operating/machines.md#location).",
         ),
-        V("DMS_ONBOARD_MAX_PERCENT", "the largest part of a machine that its node may offer"),
-        V("DMS_CONTAINER_PIDS_MAX", "processes and threads of a container"),
-        V("DMS_DEPLOYMENT_DEADLINE_S", "the usual time in which a deployment must run"),
-        V("DMS_IMAGE_BUILD_S", "the longest [build](builds.md) of an image"),
-        V("DMS_QUEUE_WAIT_S", "the usual time for which a deployment may wait in the [queue](queue.md)"),
-        V("DMS_QUEUE_PATIENCE_S", "After this wait, only short work may pass a queued deployment."),
-        V("DMS_GPU_IDLE_S", "The holder of an idle [GPU](gpus.md#idle-gpus) gets a notice after this time."),
+        V("DMS_ONBOARD_MAX_PERCENT", "The maximum percentage of its resources that a machine may offer."),
+        V("DMS_CONTAINER_PIDS_MAX", "The maximum number of processes and threads in a container."),
+        V("DMS_DEPLOYMENT_DEADLINE_S", "The default time within which a new deployment must be running."),
+        V("DMS_IMAGE_BUILD_S", "The timeout for an [image build](builds.md)."),
+        V("DMS_QUEUE_WAIT_S", "How long a deployment may wait in the [queue](queue.md) by default."),
+        V(
+            "DMS_QUEUE_PATIENCE_S",
+            "Once a deployment has been queued this long, only work that ends within this time may overtake it.",
+        ),
+        V(
+            "DMS_GPU_IDLE_S",
+            "A person who holds an [idle GPU](gpus.md#idle-gpus) is notified after this time.",
+        ),
         V(
             "DMS_GPU_DESKTOP_BYTES",
-            "A [card](gpus.md#states) stays free while other programs use up to so much of it.",
+            "A GPU [counts as free](gpus.md#states) while other programs use at most this much of its memory.",
         ),
         V(
             "DMS_GPU_OWNER_PERCENT",
-            "From this load of other programs on, a card counts as used by its owner.",
+            "A GPU counts as used by its owner when other programs cause at least this load.",
         ),
         V(
             "DMS_SLEEP_CPU_PERCENT",
-            "A container that uses so much of a core does not [sleep](autoscaling.md).",
+            "A container that uses this percentage of a core does not [scale to zero](autoscaling.md).",
         ),
-        V("DMS_VISIT_WAKE_S", "A request waits so long for a service that [wakes](autoscaling.md#waking)."),
-        V("DMS_VISIT_HELD_MAX", "So many requests wait for one port that wakes, in each web process."),
-        V("DMS_BACKUP_PAUSE_S", "the longest [pause](volume-backups.md#databases) of a service for a backup"),
+        V(
+            "DMS_VISIT_WAKE_S",
+            "How long a request waits for a sleeping service to [wake](autoscaling.md#waking).",
+        ),
+        V(
+            "DMS_VISIT_HELD_MAX",
+            "How many requests may wait for one port of a waking service, per web process.",
+        ),
+        V(
+            "DMS_BACKUP_PAUSE_S",
+            "The maximum time for which a backup may [pause a service](volume-backups.md#databases).",
+        ),
         V("DMS_EXEC_IDLE_S", "An idle [terminal](ssh.md) ends after this time."),
     ],
-    "Sizes": [
-        V("DMS_FILES_MAX_BYTES", "one [uploaded](files.md#upload) file or folder"),
-        V("DMS_FILES_OF_OWNER_MAX_BYTES", "all uploads of one owner on a node"),
-        V("DMS_RESULTS_MAX_BYTES", "the [results](files.md#results) of an allocation"),
-        V("DMS_RESULTS_KEPT_MAX_BYTES", "all results on a node"),
-        V("DMS_LOG_MAX_BYTES", "the [log](logs.md#what-is-kept) of one attempt"),
-        V("DMS_LOG_KEPT_MAX_BYTES", "all kept logs on a node"),
-        V("DMS_IMAGES_MAX_BYTES", "the container images in use on a node"),
-        V("DMS_VM_IMAGES_MAX_BYTES", "the disk images of virtual machines"),
-        V("DMS_EXEC_SESSIONS_MAX", "open terminals, one of the [common supplies](limits.md#common-supplies)"),
-        V("DMS_OPEN_CONNECTIONS_MAX", "connections to services"),
-        V("DMS_LOG_FOLLOWERS_MAX", "followed logs"),
-        V("DMS_QUEUE_MAX", "places in the queue"),
-        V("DMS_ARRAY_TASKS_MAX", "the tasks of one [array](job-arrays.md)"),
-        V("DMS_ARRAY_TASKS_KEPT_MAX", "the tasks in all arrays of a person"),
-        V("DMS_ARRAYS_RUNNING_MAX", "the running arrays of a person"),
-        V("DMS_SCHEDULES_MAX_COUNT", "the schedules of one person"),
-        V("DMS_SCHEDULE_EVERY_MIN_S", "the shortest interval of a schedule"),
+    "Limits": [
+        V("DMS_FILES_MAX_BYTES", "The size of one [uploaded](files.md#upload) file or folder."),
+        V("DMS_FILES_OF_OWNER_MAX_BYTES", "The total size of one owner's uploads on a node."),
+        V("DMS_RESULTS_MAX_BYTES", "The size of the [results](files.md#results) of one allocation."),
+        V("DMS_RESULTS_KEPT_MAX_BYTES", "The total size of the results on a node."),
+        V("DMS_LOG_MAX_BYTES", "The size of the [log](logs.md#what-is-kept) of one attempt."),
+        V("DMS_LOG_KEPT_MAX_BYTES", "The total size of the stored logs on a node."),
+        V("DMS_IMAGES_MAX_BYTES", "The total size of the container images in use on a node."),
+        V("DMS_VM_IMAGES_MAX_BYTES", "The total size of the disk images of virtual machines."),
+        V(
+            "DMS_EXEC_SESSIONS_MAX",
+            "The number of open terminals. All people [share this limit](limits.md#common-supplies).",
+        ),
+        V("DMS_OPEN_CONNECTIONS_MAX", "The number of open connections to services."),
+        V("DMS_LOG_FOLLOWERS_MAX", "The number of logs that can be followed at the same time."),
+        V("DMS_QUEUE_MAX", "The length of the queue."),
+        V("DMS_ARRAY_TASKS_MAX", "The number of tasks in one [job array](job-arrays.md)."),
+        V("DMS_ARRAY_TASKS_KEPT_MAX", "The number of tasks in all job arrays of one person."),
+        V("DMS_ARRAYS_RUNNING_MAX", "The number of running job arrays per person."),
+        V("DMS_SCHEDULES_MAX_COUNT", "The number of schedules per person."),
+        V("DMS_SCHEDULE_EVERY_MIN_S", "The shortest interval of a schedule."),
     ],
-    "Notices": [
+    "Notifications": [
         V(
             "DMS_APPRISE_SCHEMES",
-            "the [schemes of Apprise](notifications.md#apprise) that members may use",
+            "The [Apprise URL schemes](notifications.md#apprise) that people other than administrators may use.",
             "none",
         ),
-        V("DMS_NOTICE_TIMEOUT_S", "the time that a receiver has for its answer"),
-        V("DMS_NOTICE_RETRY_S", "the first [pause between tries](notifications.md#delivery)"),
-        V("DMS_NOTICE_RETRY_MAX_S", "the longest one"),
-        V("DMS_NOTICE_PATIENCE_S", "The site gives a delivery up after this time."),
+        V("DMS_NOTICE_TIMEOUT_S", "The timeout for the receiver's response."),
+        V(
+            "DMS_NOTICE_RETRY_S",
+            "The delay before the first [retry of a delivery](notifications.md#delivery).",
+        ),
+        V("DMS_NOTICE_RETRY_MAX_S", "The maximum delay between retries."),
+        V("DMS_NOTICE_PATIENCE_S", "The site stops retrying a delivery after this time."),
         V(
             "DMS_CERTIFICATE_ANSWER_S",
-            "0: do not [read the certificate](notification-types.md#for-an-operator) at the site's address",
+            "The timeout for [checking the certificate](notification-types.md#for-an-operator) at the "
+            "site's address. `0` disables that check.",
         ),
     ],
-    "How long data stays": [
+    "Data retention": [
         V(
             "DMS_DEPLOYMENT_KEPT_S",
-            "[ended deployments](../operating/retention.md); 0: until somebody deletes them",
+            "How long [ended deployments](../operating/retention.md) are kept. `0` keeps them until "
+            "somebody deletes them.",
         ),
-        V("DMS_LOG_KEPT_S", "their logs and results"),
-        V("DMS_SCHEDULE_RUNS_KEPT", "the runs of a [schedule](schedules.md#runs)"),
-        V("DMS_FILES_KEPT_S", "uploads that nothing uses"),
-        V("DMS_IMAGE_KEPT_S", "container images that nothing uses"),
-        V("DMS_USAGE_KEPT_S", "usage by hour"),
-        V("DMS_CHARGES_KEPT_S", "the meter of costs"),
-        V("DMS_EVENT_RETENTION_S", "timelines of nodes"),
-        V("DMS_AUDIT_KEPT_S", "the [audit log](../operating/monitoring.md#the-audit-log-who-did-what)"),
+        V("DMS_LOG_KEPT_S", "How long the logs and results of ended deployments are kept."),
+        V("DMS_SCHEDULE_RUNS_KEPT", "How many runs of a [schedule](schedules.md#runs) are kept."),
+        V("DMS_FILES_KEPT_S", "How long unused uploads are kept."),
+        V("DMS_IMAGE_KEPT_S", "How long unused container images are kept."),
+        V("DMS_USAGE_KEPT_S", "How long hourly usage records are kept."),
+        V("DMS_CHARGES_KEPT_S", "How long cost records are kept."),
+        V("DMS_EVENT_RETENTION_S", "How long the timelines of nodes are kept."),
+        V(
+            "DMS_AUDIT_KEPT_S",
+            "How long entries of the [audit log](../operating/monitoring.md#the-audit-log-who-did-what) "
+            "are kept.",
+        ),
     ],
     "Other machines and sites": [
         V(
             "DMS_ADVERTISE",
-            "the [addresses that other sites get](../operating/pooling.md#addresses-and-tls); `none`: libp2p only. "
-            "On a worker node: the address of that machine",
+            "The "
+            "[addresses at which other sites reach this site](../operating/pooling.md#addresses-and-tls), "
+            "or `none` for libp2p only. On a worker node, it is the address of that machine.",
             "the public address, otherwise where the site listens",
         ),
-        V("DMS_PEER_CA", "a file with further certificate authorities for other sites"),
-        V("DMS_PEER_PLAIN_HTTP", "`1`: allow unencrypted `http://` to other machines", "off"),
-        V("DMS_PEER_PROXY_FROM_ENV", "`1`: reach other sites through `HTTPS_PROXY`", "off"),
-        V("DMS_BID_WINDOW_S", "the longest wait for bids"),
-        V("DMS_NODE_LOST_AFTER_S", "A silent node of this site counts as lost after this time."),
+        V("DMS_PEER_CA", "A file with additional certificate authorities for verifying other sites."),
+        V("DMS_PEER_PLAIN_HTTP", "`1` allows unencrypted `http://` to other machines.", "off"),
+        V("DMS_PEER_PROXY_FROM_ENV", "`1` connects to other sites through `HTTPS_PROXY`.", "off"),
+        V("DMS_BID_WINDOW_S", "The maximum time to wait for bids."),
+        V("DMS_NODE_LOST_AFTER_S", "A node of this site counts as lost after this time without a heartbeat."),
         V(
             "DMS_JOB_ORPHANED_S",
-            "Guests are paused when their site is [offline](offline-machines.md) for this time.",
+            "Workloads of another site are paused when that site has been [offline](offline-machines.md) "
+            "this long.",
         ),
         V(
             "DMS_JOB_LEASE_S",
-            "Work that may move ends when it is cut off for this [time](remote-deployments.md#leases).",
+            "The [lease](remote-deployments.md#leases) of a workload that may be redeployed. The workload "
+            "ends when it is cut off from its site this long.",
         ),
-        V("DMS_PART_LOST_S", "It is placed again after this time, which must be 8 s longer."),
+        V(
+            "DMS_PART_LOST_S",
+            "A workload with a lease is redeployed after this time without contact. The value must exceed "
+            "`DMS_JOB_LEASE_S` by at least 8 seconds.",
+        ),
         V(
             "DMS_DEADLINES",
-            "`original`: [NuNet's deadlines](remote-deployments.md#after-a-restart-of-the-orchestrator)",
+            "`original` uses "
+            "[the deadlines of NuNet DMS](remote-deployments.md#after-a-restart-of-the-orchestrator).",
         ),
     ],
     "libp2p": [
         V(
             "DMS_P2P",
-            "`on`: start the [host](networking.md#the-network-libp2p-between-sites) with the site; `off`: HTTPS only",
+            "`on` starts the [libp2p host](networking.md#the-network-libp2p-between-sites) with the site. "
+            "`off` uses HTTPS only.",
             "when needed",
         ),
-        V("DMS_P2P_PORT", "If it is taken, the host chooses another port and keeps it."),
+        V(
+            "DMS_P2P_PORT",
+            "The libp2p port. If the port is in use, the site chooses another port and keeps it.",
+        ),
         V(
             "DMS_P2P_LISTEN",
-            "addresses such as `/ip4/0.0.0.0/tcp/9000,/ip4/0.0.0.0/udp/9000/quic-v1`",
+            "The addresses to listen on, such as `/ip4/0.0.0.0/tcp/9000,/ip4/0.0.0.0/udp/9000/quic-v1`.",
             "TCP and QUIC at the address of `--bind`",
         ),
-        V("DMS_P2P_ANNOUNCE", "the addresses that peers are told", "where it listens, without loopback"),
+        V(
+            "DMS_P2P_ANNOUNCE",
+            "The addresses that the site announces to its peers.",
+            "where it listens, without loopback",
+        ),
         V(
             "DMS_P2P_BOOTSTRAP",
-            "addresses with `/p2p/` of the first sites to contact; `/dnsaddr/` names work. "
-            "`BOOTSTRAP_PEERS` means the same",
+            "The addresses of the first sites to contact, each with `/p2p/`. `/dnsaddr/` names work. "
+            "`BOOTSTRAP_PEERS` is an alias.",
         ),
-        V("DMS_P2P_MDNS", "`off`: do not look for sites on the local network", "on, except on loopback"),
+        V(
+            "DMS_P2P_MDNS",
+            "`off` disables the discovery of sites on the local network.",
+            "on, except on loopback",
+        ),
         V(
             "DMS_P2P_SWARM_KEY",
-            "the key of a private network (`/key/swarm/psk/1.0.0/`, base16), which uses TCP only",
+            "The key of a private network (`/key/swarm/psk/1.0.0/`, base16), which uses TCP only.",
             "`secrets/swarm.key`",
         ),
-        V("DMS_P2P_RELAY", "`off`: do not relay for others", "on"),
+        V("DMS_P2P_RELAY", "`off` stops relaying traffic for other sites.", "on"),
     ],
-    "The site's own logs": [
-        V("DMS_LOG_LEVEL", "the [level](../operating/monitoring.md) at the start", "`INFO`"),
-        V("DMS_LOG_FORMAT", "`text` or `json`", "`json` under `./dms up`, otherwise `text`"),
-        V("DMS_ACCESS_LOG", "any value: log every request", "off"),
+    "Logging": [
+        V("DMS_LOG_LEVEL", "The initial [log level](../operating/monitoring.md).", "`INFO`"),
+        V("DMS_LOG_FORMAT", "The log format: `text` or `json`.", "`json` under `./dms up`, otherwise `text`"),
+        V("DMS_ACCESS_LOG", "Set it to any value to log every request.", "off"),
     ],
     "The command line": [
-        V("DMS_URL", "`--url` of every command", "the local site"),
-        V("DMS_TOKEN", "`--token` of every command", "that of the local site"),
-        V("DMS_IMPORT_PASSPHRASE", "the passphrase of a file for `./dms key import`", "the command asks"),
+        V("DMS_URL", "The default for `--url`: the site to which commands connect.", "the local site"),
+        V(
+            "DMS_TOKEN",
+            "The default for `--token`: the API token that commands use.",
+            "the local site's token",
+        ),
+        V(
+            "DMS_IMPORT_PASSPHRASE",
+            "The passphrase of the file for `./dms people key import`.",
+            "the command asks",
+        ),
         V(
             "DMS_LEDGER_CLI",
-            "the program of a [wallet](../operating/capabilities.md#hardware-wallets)",
+            "The program that talks to a [hardware wallet](../operating/capabilities.md#hardware-wallets).",
             "`ledger-cli`",
         ),
     ],

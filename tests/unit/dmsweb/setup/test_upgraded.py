@@ -63,9 +63,9 @@ def test_it_names_the_deployments_that_need_a_step(home: Home, monkeypatch: pyte
     summary, *found = told(home)
     assert summary.startswith("from release 0.1 on ")
     assert found == [
-        "you have deployments with several containers that run: shop",
-        "you have ensembles with `redundancy` that run: shop",
-        "you have a size of your own for a common supply, such as `DMS_QUEUE_MAX`: DMS_QUEUE_MAX",
+        "you have running deployments with several containers: shop",
+        "you have running ensembles with `redundancy`: shop",
+        "you have a custom value for a shared limit, such as `DMS_QUEUE_MAX`: DMS_QUEUE_MAX",
     ]
     assert all(
         check.hint and "](" not in check.hint and not check.needed for check in check_upgrade_steps(home)[1:]

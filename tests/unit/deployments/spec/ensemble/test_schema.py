@@ -79,7 +79,7 @@ def test_the_page_lists_each_member_of_resources():
 def test_the_page_lists_the_members_of_each_execution():
     rows = {
         name: set(names_in(row[1]))
-        for row in table_of_the_page("Members of each executor")
+        for row in table_of_the_page("Fields by executor")
         for name in names_in(row[0])
     }
     known = {executor: shape.known - {"type"} for executor, shape in SHAPES.items()}

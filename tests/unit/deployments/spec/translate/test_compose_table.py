@@ -12,7 +12,7 @@ from deployments.spec.translate import compose_fields, translate_compose
 from tests.support.require import ROOT
 
 PAGE = (ROOT / "docs/reference/compose-fields.md").read_text(encoding="utf-8")
-ROW = re.compile(r"^\| ((?:`\w+`(?:, )?)+) \| (same|differs|owner|not carried) \|(.*)\|$", re.MULTILINE)
+ROW = re.compile(r"^\| ((?:`\w+`(?:, )?)+) \| (same|differs|needs allowance|ignored) \|(.*)\|$", re.MULTILINE)
 # A usual value of each member. Where the page says `differs`, it is one that makes a difference.
 SERVICE = {
     "annotations": {"a": "b"},
@@ -123,11 +123,11 @@ def table(heading: str) -> dict[str, str]:
 
 
 def test_the_page_has_a_row_for_every_member() -> None:
-    assert table("Members of a service").keys() == compose_fields.SERVICE == SERVICE.keys()
-    assert table("Members of the file").keys() == compose_fields.ROOT
+    assert table("Service fields").keys() == compose_fields.SERVICE == SERVICE.keys()
+    assert table("Top-level fields").keys() == compose_fields.ROOT
 
 
-@pytest.mark.parametrize(("name", "said"), table("Members of a service").items())
+@pytest.mark.parametrize(("name", "said"), table("Service fields").items())
 def test_the_page_says_what_becomes_of_a_member(name: str, said: str) -> None:
     document = {
         "services": {
@@ -146,9 +146,9 @@ def test_the_page_says_what_becomes_of_a_member(name: str, said: str) -> None:
     listed = [one.message for one in done.not_carried if one.path.startswith(f"services.web.{name}")]
     if said == "same":
         assert not listed
-    elif said == "owner":
+    elif said == "needs allowance":
         assert "the node's owner must allow it" in listed[0]
-    elif said == "not carried":
+    elif said == "ignored":
         assert listed
         assert name not in done.ensemble.allocations["web"].workload.document()
 
@@ -170,8 +170,8 @@ def test_the_judge_has_seen_every_member_that_is_called_the_same() -> None:
         for document in yaml.load_all(file.read_text(), yaml.BaseLoader):
             seen |= {f"file {key}" for key in document}
             seen |= {key for service in document.get("services", {}).values() for key in service}
-    same = {name for name, said in table("Members of a service").items() if said == "same"}
-    same |= {f"file {name}" for name, said in table("Members of the file").items() if said == "same"}
+    same = {name for name, said in table("Service fields").items() if said == "same"}
+    same |= {f"file {name}" for name, said in table("Top-level fields").items() if said == "same"}
     assert sorted(same - seen - HELD_BY.keys()) == [], "add them to a case of the judge"
     for test in HELD_BY.values():
         file, _, name = test.partition("::")
