@@ -148,11 +148,11 @@ RULES: list[RetentionRule] = [
         why="there is one for each person, node and peer that got rights here, and other rows belong to it",
     ),
     KeepForeverRule(
-        model="capabilities.Context", why="people make them by hand, one for each key that they use"
+        model="capabilities.Context", why="people create them manually, one for each key that they use"
     ),
     MaxAgeRule(
         model="capabilities.Anchor",
-        why="an anchor stays until somebody removes it, or for some time after it has expired",
+        why="kept until somebody removes it, or for this long after it expires",
         moment="expires_at",
         kept_s=NUMBERS.expired_kept_s,
     ),
@@ -163,7 +163,7 @@ RULES: list[RetentionRule] = [
     ),
     MaxAgeRule(
         model="capabilities.Token",
-        why="a token is kept for some time after it has expired",
+        why="kept for this long after it expires",
         moment="expires_at",
         kept_s=NUMBERS.expired_kept_s,
     ),
@@ -175,13 +175,13 @@ RULES: list[RetentionRule] = [
     ),
     MaxAgeRule(
         model="capabilities.AuditSeal",
-        why="a seal takes 24 bytes for each entry and outlives its entries, to tell expired entries from removed ones",
+        why="a seal (24 bytes per entry) is kept longer than its entries, to distinguish expiry from tampering",
         moment="last_at",
         kept_s=NUMBERS.audit_kept_s + NUMBERS.audit_seals_longer_s,
     ),
     MaxCountRule(
         model="capabilities.AuditSeal",
-        why="there is at most one a second, and never more than entries",
+        why="at most one seal per second, and never more seals than entries",
         most=NUMBERS.audit_entries_max,
     ),
     MaxCountRule(

@@ -30,12 +30,12 @@ from deployments.storage.transfer.incoming import prune_incoming_copies
 _PLACED = Allocation.objects.filter(deployment=OuterRef("deployment"), round=OuterRef("round"), current=True)
 RULES: list[RetentionRule] = [
     CustomSweepRule(
-        model="deployments.Array", why="deleted as long after its end as a deployment", by=prune_old_arrays
+        model="deployments.Array", why="kept for this long after the job array ends", by=prune_old_arrays
     ),
     CascadeRule(model="deployments.ArrayTask", why="one for each index", parent="deployments.Array"),
     CustomSweepRule(
         model="deployments.Deployment",
-        why="deleted some time after its end, as if by hand",
+        why="deleted this long after it ends, as if by `./dms delete`",
         by=prune_old_deployments,
     ),
     CascadeRule(
@@ -45,14 +45,14 @@ RULES: list[RetentionRule] = [
     ),
     MaxCountRule(
         model="deployments.AllocationAttempt",
-        why="the newest attempts of each allocation, which limits one that restarts for ever",
+        why="only the newest attempts of each allocation are kept",
         per="allocation",
         most=NUMBERS.attempts_max,
         only=Q(ended_at__isnull=False),
     ),
     MaxCountRule(
         model="deployments.BidRequest",
-        why="the newest bidding rounds of each deployment, beside those whose bids give the price of what runs",
+        why="the newest bidding rounds of each deployment are kept, and those that set the price of running work",
         per="deployment",
         most=NUMBERS.deployment_rounds_max,
         only=Q(~Exists(_PLACED), deployment__isnull=False),
@@ -66,7 +66,7 @@ RULES: list[RetentionRule] = [
     ),
     MaxCountRule(
         model="deployments.BidRequest",
-        why="the newest requests of each site, which limits one that asks all day",
+        why="only the newest bid requests of each site are kept",
         per="site",
         most=NUMBERS.bid_requests_kept_of_site,
         only=Q(deployment__isnull=True),
@@ -101,36 +101,36 @@ RULES: list[RetentionRule] = [
     ),
     MaxCountRule(
         model="deployments.DeploymentEvent",
-        why="the newest lines of each timeline, until its deployment is deleted",
+        why="the newest events of each timeline are kept until the deployment is deleted",
         per="deployment",
         most=NUMBERS.deployment_events_max,
     ),
     # This counts samples, so it comes before the rule that deletes them.
     CustomSweepRule(
         model="deployments.UsageHour",
-        why="one for each deployment, node and hour of the last months",
+        why="hourly usage per deployment and node",
         by=roll_up_usage,
     ),
     MaxAgeRule(
         model="deployments.Sleep",
-        why="one for each sleep of a deployment and each of its nodes, until some months after its end",
+        why="one row per node each time a deployment sleeps, kept for this long after the sleep ends",
         moment="ended_at",
         kept_s=NUMBERS.event_retention_s,
     ),
     MaxAgeRule(
         model="deployments.TrafficHour",
-        why="one for each service, token and hour of the last week",
+        why="hourly traffic per service and token",
         moment="hour",
         kept_s=NUMBERS.allocation_samples_kept_s,
     ),
     CustomSweepRule(
         model="deployments.AllocationSample",
-        why="every sample for a day, then one in some minutes for a week",
+        why="all samples are kept for the first period, and one every few minutes for the second",
         by=prune_allocation_samples,
     ),
     CustomSweepRule(
         model="deployments.Allocation",
-        why="the newest replaced instances of each allocation, which limits one that moves for ever",
+        why="only the newest replaced instances of each allocation are kept",
         by=prune_replaced_instances,
     ),
     CustomSweepRule(
@@ -140,7 +140,7 @@ RULES: list[RetentionRule] = [
     ),
     MaxCountRule(
         model="deployments.ExecSession",
-        why="the newest sessions of each allocation, which limits a script that runs commands all day",
+        why="only the newest sessions of each allocation are kept",
         per="allocation",
         most=NUMBERS.exec_sessions_kept,
         only=Q(ended_at__isnull=False),
@@ -152,7 +152,8 @@ RULES: list[RetentionRule] = [
     ),
     KeepForeverRule(
         model="deployments.WebAddress",
-        why="one for each port that somebody opened; nobody else may get the name, because browsers keep data for it",
+        why="one for each opened port; its host name is never given to another person, because browsers "
+        "keep data for it",
     ),
     CustomSweepRule(
         model="deployments.Visit",
@@ -167,14 +168,14 @@ RULES: list[RetentionRule] = [
     ),
     MaxCountRule(
         model="deployments.HookCall",
-        why="the newest settled calls of each hook",
+        why="only the newest finished calls of each deploy hook are kept",
         per="hook",
         most=NUMBERS.hook_calls_kept,
         only=Q(due_at=None),
     ),
     MaxCountRule(
         model="deployments.HookCall",
-        why="the newest calls that wait, because one version answers them all",
+        why="only the newest pending calls are kept, because one new version serves them all",
         per="hook",
         most=NUMBERS.hook_calls_kept,
         only=Q(due_at__isnull=False),
@@ -194,7 +195,7 @@ RULES: list[RetentionRule] = [
     ),
     MaxAgeRule(
         model="deployments.Transfer",
-        why="one for each copy of a volume, until some months after its end",
+        why="one row per volume transfer, kept for this long after it ends",
         moment="changed_at",
         kept_s=NUMBERS.event_retention_s,
         only=~Q(state__in=sorted(TRANSFER_OPEN)),
@@ -204,23 +205,27 @@ RULES: list[RetentionRule] = [
     ),
     KeepForeverRule(
         model="deployments.DatasetVersion",
-        why="at most `dataset_versions_max` for each, until they are withdrawn",
+        why="at most `DMS_DATASET_VERSIONS_MAX` per dataset, until they are withdrawn",
     ),
     KeepForeverRule(
-        model="deployments.DatasetCopy", why="one for each machine that has a version, with which it goes"
+        model="deployments.DatasetCopy",
+        why="one for each machine that has a dataset version; deleted with the version",
     ),
     KeepForeverRule(
-        model="deployments.Wait", why="a few for each deployment or array that has waited, with which they go"
+        model="deployments.Wait",
+        why="a few for each deployment or job array that has waited; deleted with it",
     ),
-    KeepForeverRule(model="deployments.VolumeBackup", why="at most one for each volume, with which it goes"),
+    KeepForeverRule(
+        model="deployments.VolumeBackup", why="at most one for each volume; deleted with the volume"
+    ),
     CustomSweepRule(
         model="node.Volume",
-        why="a half-made copy is deleted a day after its site last worked on it",
+        why="an incomplete volume copy is deleted this long after its site last worked on it",
         by=prune_incoming_copies,
     ),
     KeepForeverRule(
         model="deployments.Schedule",
-        why="at most `schedules_max_count` for each person, and hours of services",
+        why="at most `DMS_SCHEDULES_MAX_COUNT` per person, plus the running hours of services",
     ),
     CascadeRule(
         model="deployments.ScheduleRun",
@@ -237,12 +242,12 @@ RULES: list[RetentionRule] = [
     ),
     CustomSweepRule(
         model="deployments.Charge",
-        why="one for each run of an instance for or on another site, for two years",
+        why="the cost record of one run of an instance for or on another site",
         by=prune_charges,
     ),
     MaxAgeRule(
         model="deployments.Contract",
-        why="signed contracts are kept for ever, and proposals until some months after their end",
+        why="signed contracts are kept forever, and proposals for this long after they end",
         moment="ends_at",
         kept_s=NUMBERS.event_retention_s,
         only=Q(signed=False),
@@ -255,14 +260,15 @@ RULES: list[RetentionRule] = [
         model="deployments.AcceptedSite", why="one for each person and each site that they accept"
     ),
     KeepForeverRule(
-        model="deployments.OwnMachinesRule", why="one for each person and team that has chosen it"
+        model="deployments.OwnMachinesRule",
+        why="one for each person or team that restricts its work to the site's own machines",
     ),
     KeepForeverRule(
         model="deployments.LendingPause", why="at most one for the site, each machine and each GPU"
     ),
     KeepForeverRule(model="deployments.Quota", why="one for each person with their own limit"),
-    KeepForeverRule(model="deployments.VmImage", why="at most `vm_images_max_count`"),
-    KeepForeverRule(model="deployments.Secret", why="at most `secrets_max_count` for each person and team"),
+    KeepForeverRule(model="deployments.VmImage", why="at most `DMS_VM_IMAGES_MAX_COUNT`"),
+    KeepForeverRule(model="deployments.Secret", why="at most `DMS_SECRETS_MAX_COUNT` per person or team"),
     CascadeRule(
         model="deployments.AllocationSecrets",
         why="one for each allocation that has had secrets",

@@ -31,12 +31,16 @@ RULES: list[RetentionRule] = [
     CascadeRule(model="node.LoggerSettings", why="one for each node", parent="node.Node"),
     KeepForeverRule(model="node.SiteSettings", why="one for the site"),
     KeepForeverRule(model="node.BackupRepository", why="one for the site"),
-    KeepForeverRule(model="node.SiteStorage", why="one for the site, and one for each that it is leaving"),
+    KeepForeverRule(
+        model="node.SiteStorage",
+        why="one for the current storage, and one for each storage that the site is moving away from",
+    ),
     KeepForeverRule(
         model="node.StoredFile", why="one for each object in the site's storage; deleted with it"
     ),
     KeepForeverRule(
-        model="node.Snapshot", why="one for each snapshot; the keep rules of the repository delete both"
+        model="node.Snapshot",
+        why="one for each snapshot; the retention rules of the backup repository delete both",
     ),
     MaxCountRule(
         model="node.BackupRun",
@@ -81,7 +85,7 @@ RULES: list[RetentionRule] = [
     ),
     MaxCountRule(
         model="node.BenchmarkRun",
-        why="the newest figures of each node",
+        why="only the newest benchmark results of each node are kept",
         per="node",
         most=NUMBERS.benchmarks_kept,
         only=~Q(status__in=OPEN),
@@ -100,7 +104,7 @@ RULES: list[RetentionRule] = [
     ),
     MaxCountRule(
         model="node.NodeEvent",
-        why="bounds the events of a node that changes all the time",
+        why="the maximum number of events, in case a node changes constantly",
         per="node",
         most=NUMBERS.node_events_max,
     ),
@@ -110,13 +114,13 @@ RULES: list[RetentionRule] = [
     ),
     MaxAgeRule(
         model="node.PeerEvent",
-        why="one for each hello with each known site",
+        why="one row per hello message exchanged with a known site",
         moment="at",
         kept_s=NUMBERS.peer_events_kept_s,
     ),
     MaxCountRule(
         model="node.PeerEvent",
-        why="bounds the events of a site that says hello all the time",
+        why="the maximum number of events, in case a site sends hello messages constantly",
         per="peer",
         most=NUMBERS.peer_events_max,
     ),
@@ -128,13 +132,13 @@ RULES: list[RetentionRule] = [
     ),
     MaxAgeRule(
         model="node.Outgoing",
-        why="deleted when it has arrived; one that could not be delivered waits for somebody to look at it",
+        why="a message is deleted on delivery; an undeliverable message is kept this long for inspection",
         moment="expires_at",
         kept_s=NUMBERS.undelivered_kept_s,
     ),
     MaxAgeRule(
         model="node.Invitation",
-        why="kept for a while after it has expired, so that a late site is told why",
+        why="kept after it expires, so that a site that joins too late learns why it is refused",
         moment="expires_at",
         kept_s=NUMBERS.expired_kept_s,
     ),
@@ -143,19 +147,19 @@ RULES: list[RetentionRule] = [
     ),
     MaxAgeRule(
         model="node.Delivery",
-        why="one for each notice and channel, and one for each test",
+        why="one row per notification and channel, including test messages",
         moment="asked_at",
         kept_s=NUMBERS.deliveries_kept_s,
     ),
     MaxAgeRule(
         model="node.Notice",
-        why="one for each person who is told something",
+        why="one row per notification and recipient",
         moment="created_at",
         kept_s=NUMBERS.notices_kept_s,
     ),
     MaxCountRule(
         model="node.Notice",
-        why="bounds the notices of a person whose work fails all the time",
+        why="the maximum number of notifications, in case a person's work fails constantly",
         per="to",
         most=NUMBERS.notices_max,
     ),
@@ -167,13 +171,13 @@ RULES: list[RetentionRule] = [
     ),
     MaxCountRule(
         model="node.IdempotentRequest",
-        why="bounds the keys of a program that sends changes all the time",
+        why="the maximum number of keys, in case a program sends changes constantly",
         per="caller",
         most=NUMBERS.idempotency_keys_max,
     ),
     CustomSweepRule(
         model="node.SeenNonce",
-        why="deleted some minutes after the envelope has expired, once a minute",
+        why="deleted a few minutes after its message expires; checked once a minute",
         by=_purge_nonces,
     ),
 ]

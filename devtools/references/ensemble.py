@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from deployments.spec.ensemble.schema import ensemble_schema
+from deployments.spec.ensemble.unsupported_fields import IGNORED_FIELDS
 from deployments.spec.ensemble.workload.execution_reader import SHAPES
 from devtools.references.tables import page, table
 
@@ -39,6 +40,10 @@ Write a duration with its unit, such as `10s`, `1m30s` or `2d`, because a bare n
 that begins with an executor or a type, such as "docker:" or "task:", applies only to that executor or type."""
 # The schema ends the description of every duration with these words.
 DURATION = ", such as 30s; a bare number is nanoseconds"
+IGNORED = {path.replace(".*", ""): reason for path, reason in IGNORED_FIELDS.items()}
+SECTION_NOTES = {
+    "weights": "Each field weighs one property of a machine that bids. A higher weight makes it count more."
+}
 KINDS = {"array": "list", "object": "map", "string": "text", "integer": "number", "boolean": "true or false"}
 
 Schema = Mapping[str, Any]
@@ -63,11 +68,13 @@ def _section(path: str, schema: Schema, seen: list[tuple[Schema, str]]) -> Itera
     """Yield the table of a map, and then those of the maps inside it. Equal maps are listed once."""
     fields = schema["properties"]
     yield f"{'###' if path.count('.') > 1 else '##'} {path or 'Root'}"
+    if path in SECTION_NOTES:
+        yield SECTION_NOTES[path]
     if same := next((other for known, other in seen if known == fields), None):
         yield f"The fields are the same as in `{same}`."
         return
     seen.append((fields, path))
-    rows = [_row(name, field, name in schema.get("required", ())) for name, field in fields.items()]
+    rows = [_row(path, name, field, name in schema.get("required", ())) for name, field in fields.items()]
     yield table(("field", "value", "meaning", "default"), rows)
     for name, field in fields.items():
         if inner := _map_in(field):
@@ -89,8 +96,8 @@ def _map_in(schema: Schema) -> Schema | None:
     return next(filter(None, map(_map_in, candidates)), None)
 
 
-def _row(name: str, field: Schema, required: bool) -> tuple[str, str, str, str]:
-    about = str(field.get("description", ""))
+def _row(path: str, name: str, field: Schema, required: bool) -> tuple[str, str, str, str]:
+    about = IGNORED.get(f"{path}.{name}") or str(field.get("description", ""))
     meaning = about.removesuffix(DURATION).replace("*", r"\*")
     default = field.get("default")
     written = "" if default is None else f"`{str(default).lower() if isinstance(default, bool) else default}`"

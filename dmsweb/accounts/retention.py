@@ -20,7 +20,7 @@ RULES: list[RetentionRule] = [
     ),
     MaxAgeRule(
         model="accounts.PersonInvitation",
-        why="deleted some time after it has expired",
+        why="kept for this long after it expires",
         moment="expires_at",
         kept_s=NUMBERS.expired_kept_s,
     ),
@@ -38,20 +38,20 @@ RULES: list[RetentionRule] = [
     KeepForeverRule(model="socialaccount.SocialApp", why="identity providers come from the settings"),
     MaxAgeRule(
         model="usersessions.UserSession",
-        why="as long as a login may last",
+        why="kept for the maximum duration of a login",
         moment="created_at",
         kept_s=NUMBERS.login_kept_s,
     ),
     MaxAgeRule(
         model="accounts.ApiToken",
-        why="deleted some time after it has expired",
+        why="kept for this long after it expires",
         moment="expiry",
         kept_s=NUMBERS.expired_kept_s,
     ),
     MaxAgeRule(model="sessions.Session", why="deleted when it has expired", moment="expire_date", kept_s=0.0),
     MaxAgeRule(
         model="admin.LogEntry",
-        why="what people changed in the admin",
+        why="the log of changes in the admin panel",
         moment="action_time",
         kept_s=NUMBERS.audit_kept_s,
     ),

@@ -130,16 +130,16 @@ class Ensemble(Spec):
         always=True,
     )
     nodes: Mapping[str, NodeSpec] = declare_field(
-        _make_named_records_type(NodeSpec, "what sits together on one machine", NODE_NAME.pattern),
-        "the nodes by name",
+        _make_named_records_type(NodeSpec, "allocations that run on the same machine", NODE_NAME.pattern),
+        "groups of allocations that run on the same machine, by name",
         always=True,
     )
     edges: tuple[EdgeSpec, ...] = declare_field(
-        field_types.record_list(EdgeSpec), "constraints between nodes"
+        field_types.record_list(EdgeSpec), "latency and bandwidth constraints between nodes"
     )
     supervisor: SupervisorSpec | None = declare_field(
         replace(field_types.nested_record(SupervisorSpec), schema=root_fields.SUPERVISOR_REF),
-        "what is restarted together",
+        "groups of allocations that are restarted together",
     )
     keys: Mapping[str, str] = declare_field(root_fields.TEXTS, "named keys")
     scripts: Mapping[str, bytes] = declare_field(root_fields.SCRIPTS, "provisioning scripts by name")
@@ -147,38 +147,43 @@ class Ensemble(Spec):
         root_fields.SUBNET, "the ensemble's private network", key="subnet"
     )
     exclude_peers: tuple[str, ...] = declare_field(
-        field_types.text_list(), "names or peer ids of machines that are not asked"
+        field_types.text_list(), "names or peer ids of machines that must not run the deployment"
     )
     site: str = declare_field(
-        field_types.text(), "the name or DID of the one site whose machines it may be on"
+        field_types.text(), "the name or DID of the only site that may run the deployment"
     )
-    metadata: Mapping[str, str] = declare_field(root_fields.TEXTS, "free texts; name is what people see")
+    metadata: Mapping[str, str] = declare_field(
+        root_fields.TEXTS, "free-form labels; `name` is the deployment's display name"
+    )
     contracts: Mapping[str, ContractSpec] = declare_field(
-        root_fields.CONTRACTS, "the contracts under which it runs, by name"
+        root_fields.CONTRACTS, "the contracts under which the deployment runs, by name"
     )
     escalation_strategy: str = declare_field(
-        field_types.choice_with_default((REDEPLOY, "teardown")), "when recovery fails"
+        field_types.choice_with_default((REDEPLOY, "teardown")),
+        "after too many restarts: redeploy restarts everything, and teardown fails the deployment",
     )
     max_runtime_ns: int = declare_field(
-        field_types.duration_with_default("the longest time from Running to its end", example="2h or 7d"),
+        field_types.duration_with_default(
+            "the deployment's time limit, counted from the status Running", example="2h or 7d"
+        ),
         key="max_runtime",
     )
     sleep_after_ns: int | None = declare_field(
         IDLE_TIME,
-        "scale to zero: it frees its capacity after this idle time, and the next use wakes it",
+        "scale to zero: the deployment frees its capacity after this idle time, and the next use wakes it",
         key=SLEEP_AFTER,
     )
     spread: bool = declare_field(field_types.flag(), "no two nodes on the same machine")
     spread_evenly: bool = declare_field(
         field_types.flag(),
-        "the nodes go to different machines as far as those bid, and share them evenly otherwise",
+        "distribute the nodes evenly over the machines that bid",
     )
     weights: Mapping[str, float] = declare_field(
-        root_fields.BID_WEIGHTS, "how much each part of a bid's cost counts"
+        root_fields.BID_WEIGHTS, "the weight of each criterion by which machines are compared"
     )
     egress: str = declare_field(
         field_types.choice_with_default((NO_EGRESS, PUBLIC_EGRESS)),
-        "none: the workloads reach nothing outside their deployment; internet: at most what guests reach",
+        "outgoing traffic; none: only within the deployment; internet: at most what guests may reach",
     )
     timing: Timing = Timing()
 
@@ -188,8 +193,12 @@ class Ensemble(Spec):
         return {
             "version": schema_fragments.build_enum_schema(("V1",), "the format's version", "V1"),
             **super().build_property_schemas(),
-            "resources": schema_fragments.build_map_schema(resources.SCHEMA, "templates by name"),
-            "volumes": schema_fragments.build_map_schema(VolumeSpec.build_schema(), "templates by name"),
+            "resources": schema_fragments.build_map_schema(
+                resources.SCHEMA, "named templates that allocations can refer to"
+            ),
+            "volumes": schema_fragments.build_map_schema(
+                VolumeSpec.build_schema(), "named templates that allocations can refer to"
+            ),
             **Timing.build_property_schemas(),
         }
 

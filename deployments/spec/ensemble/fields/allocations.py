@@ -60,7 +60,9 @@ class KeySpec(Spec):
 
     type: str = declare_field(field_types.choice_with_default(("ssh", "gpg"), required=True), "kind of key")
     file: str = declare_field(field_types.text(), "the key itself")
-    dest: str = declare_field(field_types.text(), "where its file lies; an SSH key without it may log in")
+    dest: str = declare_field(
+        field_types.text(), "the path of the key file; an SSH key without a path is authorized to log in"
+    )
     secret: str = declare_field(
         field_types.text(field_types.TextRule(SECRET, "such as DEPLOY_KEY", "is no name of a secret")),
         "the secret with the key",
@@ -144,56 +146,66 @@ class AllocationSpec(Spec):
     OLDER: ClassVar = {"dnsname": "dns_name", "health_check": "healthcheck"}
 
     name: str
-    type: str = declare_field(_TYPE, "service runs on, task runs once", always=True)
-    executor: str = declare_field(field_types.choice_with_default(EXECUTORS), "what runs it", always=True)
+    type: str = declare_field(
+        _TYPE, "a service runs until it is stopped; a task runs to completion", always=True
+    )
+    executor: str = declare_field(
+        field_types.choice_with_default(EXECUTORS), "the executor that runs the allocation", always=True
+    )
     resources: ResourceSpec = declare_field(
-        _RESOURCES, "what it needs: cpu, ram and disk, maybe gpus", always=True
+        _RESOURCES, "the CPU, memory, disk and optional GPUs to reserve", always=True
     )
     workload: Workload = declare_field(_EXECUTION, key="execution", always=True)
     dns_name: str = declare_field(
-        _DNS_NAME, "its name for the others; default: the allocation's name", always=True
+        _DNS_NAME,
+        "the host name by which other allocations reach it; default: the allocation's name",
+        always=True,
     )
     failure_recovery: str = declare_field(
         field_types.choice_with_default(
             ("stay_down", "one_for_one", "one_for_all", "rest_for_one"), "stay_down"
         ),
-        "what a failure does",
+        "which allocations are restarted when this allocation fails",
         always=True,
     )
     depends_on: tuple[str, ...] = declare_field(
         field_types.text_list(single="write `depends_on: [NAME]`"),
-        "allocations on the same node that start before",
+        "allocations on the same node that must start first",
     )
     wait_for: Mapping[str, str] = declare_field(
-        _WAIT_FOR, "allocations on any node that start before it, each with a condition"
+        _WAIT_FOR, "allocations on any node that must start first, each with a condition"
     )
     ready_when: str = declare_field(
         field_types.choice_with_default(READY_WHEN, STARTED),
-        "task: what depends on it waits for its start or its end",
+        "task: whether dependent allocations wait for its start or for its completion",
     )
     provision: tuple[str, ...] = declare_field(
-        field_types.text_list(), "scripts of the root, run in this order before the start"
+        field_types.text_list(), "names of top-level `scripts`, which run in this order before the start"
     )
-    keys: tuple[KeySpec, ...] = declare_field(field_types.record_list(KeySpec), "keys put inside")
+    keys: tuple[KeySpec, ...] = declare_field(
+        field_types.record_list(KeySpec), "SSH or GPG keys to install in the container"
+    )
     volumes: tuple[VolumeSpec, ...] = declare_field(
         field_types.record_list(VolumeSpec), "volumes", key="volume"
     )
     healthcheck: HealthcheckSpec | None = declare_field(
-        field_types.nested_record(HealthcheckSpec), "how to see that it works"
+        field_types.nested_record(HealthcheckSpec), "the check that decides whether the allocation is healthy"
     )
     restart: RestartSpec | None = declare_field(
-        field_types.nested_record(RestartSpec), "how often it may be started again"
+        field_types.nested_record(RestartSpec), "the limit and the backoff of automatic restarts"
     )
     retry: int = declare_field(
-        field_types.number(0, MAX_RETRY), "task: how often it is run again after a failure"
+        field_types.number(0, MAX_RETRY), "task: the number of retries after a failure"
     )
     max_runtime_ns: int = declare_field(
-        field_types.duration_with_default("the longest time that it may run", example="2h or 7d"),
+        field_types.duration_with_default(
+            "the time limit after which the allocation fails", example="2h or 7d"
+        ),
         key="max_runtime",
     )
     results: tuple[str, ...] = declare_field(
         field_types.text_list(single="write `results: [out]`"),
-        "files and folders that the site keeps when it ends",
+        "files and folders that the site keeps when the allocation ends",
     )
     fresh_results: bool = declare_field(
         field_types.flag(), "task: after an eviction it starts without its earlier results"
@@ -210,16 +222,16 @@ class AllocationSpec(Spec):
         field_types.flag(), "its replicas learn their ranks, and start together or not at all"
     )
     update: UpdateSpec | None = declare_field(
-        field_types.nested_record(UpdateSpec), "how a new version replaces its instances"
+        field_types.nested_record(UpdateSpec), "how a rolling update replaces the instances"
     )
     rollback: UpdateSpec | None = declare_field(
-        field_types.nested_record(RollbackSpec), "how an update that goes back replaces them"
+        field_types.nested_record(RollbackSpec), "how a rollback replaces the instances"
     )
     backup: BackupSpec | None = declare_field(
         field_types.nested_record(BackupSpec), "how its volumes are backed up"
     )
     revision: str = declare_field(
-        field_types.text(), "set by the site, whenever a version changes what it runs"
+        field_types.text(), "set by the site whenever a version changes what the allocation runs"
     )
 
     @classmethod
@@ -229,7 +241,7 @@ class AllocationSpec(Spec):
             schema_fragments.build_array_schema({"anyOf": [schema_fragments.TEXT, volume]}, ""),
             schema_fragments.build_map_schema(volume, ""),
         ]
-        about = "name:mountpoint items, or maps that refine the root's volumes"
+        about = "NAME:MOUNTPOINT entries, or maps that override fields of a top-level volume"
         return super().build_property_schemas() | {"volumes": {"description": about, "anyOf": either}}
 
     def check_and_normalize(self, reader: FieldReader) -> Self:

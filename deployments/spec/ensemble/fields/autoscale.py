@@ -21,7 +21,7 @@ class AutoscaleSpec(Spec):
 
     min: int = declare_field(
         field_types.number(0, _REPLICAS_MAX, default=1),
-        "the minimum number of replicas; 0: it sleeps",
+        "the minimum number of replicas; 0 scales to zero",
         always=True,
     )
     max: int = declare_field(
@@ -29,14 +29,17 @@ class AutoscaleSpec(Spec):
         "the maximum number of replicas",
     )
     requests: int = declare_field(
-        field_types.number(1, 100_000), "the requests in flight that one replica should have"
+        field_types.number(1, 100_000), "the target number of concurrent requests per replica"
     )
     cpu: int = declare_field(
-        field_types.number(1, 90), "the percent of its cores that one replica should use"
+        field_types.number(1, 90), "the target CPU usage per replica, in percent of its cores"
     )
     shrink_after_ns: int = declare_field(
         field_types.duration_with_default(
-            "how long fewer replicas have to suffice", example="5m", max_s=86_400, default_s=300
+            "how long the load must stay low before replicas are removed",
+            example="5m",
+            max_s=86_400,
+            default_s=300,
         ),
         key="shrink_after",
     )

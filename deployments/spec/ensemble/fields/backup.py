@@ -20,13 +20,15 @@ class BackupSpec(Spec):
     WHAT = "backup"
 
     command: tuple[str, ...] = declare_field(
-        field_types.text_list(), "runs inside first; the backup fails unless it exits with 0"
+        field_types.text_list(), "a command that runs in the workload before the backup, and must exit with 0"
     )
     timeout_ns: int = declare_field(
         field_types.duration_with_default("how long the command may take; default: 10m", max_s=LONGEST_S),
         key="timeout",
     )
-    pause: bool = declare_field(field_types.flag(), "freeze it while the last changes are read", always=True)
+    pause: bool = declare_field(
+        field_types.flag(), "pause the service while the backup reads the last changes", always=True
+    )
     leave_out: tuple[str, ...] = declare_field(
         field_types.text_list(), "the mount points of volumes that get no backup"
     )

@@ -57,9 +57,10 @@ class ExpectedResponse(Spec):
     WHAT = "response"
 
     type: str = declare_field(
-        field_types.choice_with_default(("string", "equals", "contains", "starts_with")), "how it is compared"
+        field_types.choice_with_default(("string", "equals", "contains", "starts_with")),
+        "how the response is compared with `value`",
     )
-    value: str = declare_field(field_types.ANY_TEXT)
+    value: str = declare_field(field_types.ANY_TEXT, "the expected text")
 
 
 def _read_response(reader: FieldReader, key: str) -> ExpectedResponse:
@@ -77,24 +78,22 @@ class HealthcheckSpec(Spec):
         field_types.choice_with_default(_FIELDS_BY_TYPE, required=True), "kind of check"
     )
     exec: tuple[str, ...] = declare_field(
-        field_types.text_list(), "command: run inside; it succeeds with exit code 0"
+        field_types.text_list(), "command: the command to run in the workload; exit code 0 means healthy"
     )
     endpoint: str = declare_field(
-        field_types.text(), "http: the path, or the URL of the allocation itself, to get"
+        field_types.text(), "http: the path to request, or a URL of the allocation itself"
     )
     port: int = declare_field(field_types.number(1, MAX_PORT), "tcp, http: port")
-    status: str = declare_field(
-        _STATUS_FORM, "http: the status that is well, such as 200 or 2xx (the default)"
-    )
+    status: str = declare_field(_STATUS_FORM, "http: the expected status, such as 200 or 2xx (the default)")
     response: ExpectedResponse = declare_field(
         FieldType(ExpectedResponse.build_schema(), ExpectedResponse(), _read_response, ExpectedResponse.load),
-        "what the answer holds",
+        "the expected content of the response",
     )
     interval_ns: int = declare_field(
-        field_types.duration_with_default("from one check to the next"), key="interval"
+        field_types.duration_with_default("the time between checks"), key="interval"
     )
     timeout_ns: int = declare_field(
-        field_types.duration_with_default("how long an answer may take", max_s=NUMBERS.health_timeout_max_s),
+        field_types.duration_with_default("the timeout of one check", max_s=NUMBERS.health_timeout_max_s),
         key="timeout",
     )
     retries: int = declare_field(
@@ -102,7 +101,7 @@ class HealthcheckSpec(Spec):
     )
     start_period_ns: int = declare_field(
         field_types.duration_with_default(
-            "failures do not count for so long, unless it was healthy before",
+            "the time after the start in which failures do not count, until a check succeeds",
             zero=True,
             max_s=MAX_START_PERIOD_S,
         ),
@@ -110,13 +109,14 @@ class HealthcheckSpec(Spec):
     )
     start_interval_ns: int = declare_field(
         field_types.duration_with_default(
-            "from one check to the next until it is healthy; default: about 1s", max_s=MAX_START_PERIOD_S
+            "the time between checks until the allocation is healthy; default: about 1s",
+            max_s=MAX_START_PERIOD_S,
         ),
         key="start_interval",
     )
     on_unhealthy: str = declare_field(
         replace(field_types.choice_with_default((END, KEEP), END), schema={"enum": [END, KEEP]}),
-        "end it, or keep it and only say so; default: end, with type image keep",
+        "end an unhealthy allocation, or keep it running; default: end, but keep with `type: image`",
     )
 
     def check_and_normalize(self, reader: FieldReader) -> Self:

@@ -46,23 +46,27 @@ class RestartSpec(Spec):
 
     max: int = declare_field(
         field_types.number(0, MAX_RESTARTS, default=NUMBERS.allocation_restarts_max),
-        "restarts within the time; one more escalates",
+        "the maximum number of restarts in `within`; after that, `escalation_strategy` applies",
         always=True,
     )
     within_ns: int = declare_field(
-        _pause("the time in which they count", default_s=NUMBERS.allocation_restarts_within_s),
+        _pause(
+            "the time window in which restarts are counted", default_s=NUMBERS.allocation_restarts_within_s
+        ),
         key="within",
         always=True,
     )
     backoff_ns: int = declare_field(
         _pause(
-            "the pause before the first; doubled each time", zero=True, default_s=NUMBERS.allocation_backoff_s
+            "the delay before the first restart, which doubles each time",
+            zero=True,
+            default_s=NUMBERS.allocation_backoff_s,
         ),
         key="backoff",
         always=True,
     )
     backoff_max_ns: int = declare_field(
-        _pause("the longest pause", zero=True, default_s=NUMBERS.allocation_backoff_max_s),
+        _pause("the maximum delay before a restart", zero=True, default_s=NUMBERS.allocation_backoff_max_s),
         key="backoff_max",
         always=True,
     )
@@ -142,18 +146,19 @@ class Timing(Spec):
 
     schedule: str = declare_field(
         _make_parsed_text_type(Recurrence.parse),
-        'deploy it anew at these times: a cron line, or an interval such as "every 1h"',
+        'start a new run at these times: a cron expression, or an interval such as "every 1h"',
     )
     hours: str = declare_field(
         _make_parsed_text_type(WeeklyHours.parse),
         'run its services only in these hours, such as "mon-fri 08:00-18:00"',
     )
     time_zone: str = declare_field(
-        _make_parsed_text_type(parse_time_zone), "of schedule and hours, such as Europe/Berlin; default: UTC"
+        _make_parsed_text_type(parse_time_zone),
+        "the time zone of `schedule` and `hours`, such as Europe/Berlin; default: UTC",
     )
     if_running: IfRunning = declare_field(
-        _make_enum_type(IfRunning.SKIP), "a run is due while the last one runs"
+        _make_enum_type(IfRunning.SKIP), "what to do if a run is due while the previous run is still going"
     )
     if_missed: IfMissed = declare_field(
-        _make_enum_type(IfMissed.ONCE), "runs were due while the site was down"
+        _make_enum_type(IfMissed.ONCE), "what to do with runs that were due while the site was down"
     )

@@ -56,14 +56,16 @@ class PortSpec(Spec):
 
     public: int = declare_field(
         field_types.externally_read(_PUBLIC, 0, lambda value: _load_public_port(value)[1]),
-        "the node's port, or ADDRESS:PORT; 0: any free one",
+        "the port on the machine, or ADDRESS:PORT; 0 chooses a free port",
         always=True,
     )
     private: int = declare_field(
-        field_types.number(1, MAX_PORT, required=f"the port inside, 1 to {MAX_PORT}")
+        field_types.number(1, MAX_PORT, required=f"the port inside, 1 to {MAX_PORT}"),
+        "the port inside the allocation",
     )
     allocation: str = declare_field(
-        field_types.text(required="the allocation that listens on it"), "who listens"
+        field_types.text(required="the allocation that listens on it"),
+        "the allocation that listens on the port",
     )
     protocol: str = declare_field(field_types.choice_with_default(("tcp", "udp"), "tcp"), "protocol")
     address: str = ""
@@ -122,10 +124,12 @@ class LocationRule(Spec):
         ),
         "continent, by its name or code",
     )
-    country: str = declare_field(field_types.text(), "ISO code")
-    city: str = declare_field(field_types.text(), "needs country")
-    asn: int = declare_field(field_types.number(0, (1 << 32) - 1))
-    isp: str = declare_field(field_types.text())
+    country: str = declare_field(field_types.text(), "the country's ISO code")
+    city: str = declare_field(field_types.text(), "the city; requires `country`")
+    asn: int = declare_field(
+        field_types.number(0, (1 << 32) - 1), "no node matches it, because nodes do not publish their ASN"
+    )
+    isp: str = declare_field(field_types.text(), "no node matches it, because nodes do not publish their ISP")
 
     def check_and_normalize(self, reader: FieldReader) -> Self:
         if self.city and not self.country:
@@ -140,10 +144,10 @@ class LocationSpec(Spec):
     WHAT = "location"
 
     accept: tuple[LocationRule, ...] = declare_field(
-        field_types.record_list(LocationRule), "only there", always=True
+        field_types.record_list(LocationRule), "run only in these locations", always=True
     )
     reject: tuple[LocationRule, ...] = declare_field(
-        field_types.record_list(LocationRule), "never there", always=True
+        field_types.record_list(LocationRule), "never run in these locations", always=True
     )
 
 
@@ -158,20 +162,26 @@ class NodeSpec(Spec):
 
     name: str
     allocations: tuple[str, ...] = declare_field(
-        replace(_NAMES, schema=_NAMES.schema | {"minItems": 1}), "what sits on it", always=True
+        replace(_NAMES, schema=_NAMES.schema | {"minItems": 1}),
+        "the allocations that run on this node",
+        always=True,
     )
     ports: tuple[PortSpec, ...] = declare_field(
         field_types.record_list(PortSpec, single="write `ports:` as a list, `- ` before its first item"),
-        "ports led to allocations",
+        "the machine's ports that are forwarded to allocations",
     )
-    location: LocationSpec | None = declare_field(field_types.nested_record(LocationSpec), "where")
-    peer: str = declare_field(field_types.text(), "the name or peer id of the one machine it may be on")
+    location: LocationSpec | None = declare_field(
+        field_types.nested_record(LocationSpec), "the geographic locations in which the node may run"
+    )
+    peer: str = declare_field(
+        field_types.text(), "the name or peer id of the machine to which the node is pinned"
+    )
     redundancy: int = declare_field(
         field_types.number(0, MAX_REDUNDANCY), "how many standbys are kept prepared on other machines"
     )
     failure_recovery: str = declare_field(
         field_types.choice_with_default(("stay_down", "restart", REDEPLOY, RESTORE), "stay_down"),
-        "what the node's failure does",
+        "what happens when the node's machine is lost",
         always=True,
     )
 

@@ -18,10 +18,10 @@ from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree
 
 LIMIT: Final = "limit"
 OFFER: Final = "offer"
-_SIZE = schema_fragments.build_amount_schema("how much, such as 1, 512MiB or 2GB", "GiB")
+_SIZE = schema_fragments.build_amount_schema("the amount to reserve, such as 1, 512MiB or 2GB", "GiB")
 _CLOCK = schema_fragments.build_amount_schema("such as 2.4GHz", "GHz")
 _LIMIT: schema_fragments.Schema = {
-    "description": "what it may use beyond that: an amount, or `offer` for all that the node offers",
+    "description": "the maximum usage: an amount, or `offer` for all that the node offers",
     "anyOf": [{"type": "number", "exclusiveMinimum": 0}, schema_fragments.TEXT],
 }
 _SPEED = schema_fragments.build_amount_schema("bytes a second", "bytes")
@@ -30,7 +30,11 @@ _VERSION = field_types.text(
     schema={"anyOf": [{"type": "number"}, schema_fragments.TEXT]},
 )
 CPU: schema_fragments.Schema = {
-    "cores": {"type": "number", "exclusiveMinimum": 0, "description": "cores, such as 1 or 0.5"},
+    "cores": {
+        "type": "number",
+        "exclusiveMinimum": 0,
+        "description": "the number of cores to reserve, such as 1 or 0.5",
+    },
     LIMIT: _LIMIT,
     "architecture": schema_fragments.ANY_TEXT,
     "clock_speed": _CLOCK,
@@ -64,9 +68,11 @@ class GpuSpec(Spec):
     WHAT = "a GPU"
 
     vendor: str = declare_field(field_types.text(), "NVIDIA, AMD or Intel")
-    model: str = declare_field(field_types.text(), "words of its name, such as A100 or RTX4090")
+    model: str = declare_field(field_types.text(), "words of the model's name, such as A100 or RTX4090")
     vram_bytes: int = declare_field(
-        field_types.externally_read(_SIZE, 0, field_types.make_type_loader(int)), key="vram"
+        field_types.externally_read(_SIZE, 0, field_types.make_type_loader(int)),
+        "the GPU memory to reserve, so that allocations can share a GPU; a bare number is in GiB",
+        key="vram",
     )
     index: int | None = declare_field(
         field_types.externally_read(schema_fragments.COUNT, None, field_types.make_type_loader(int))
@@ -75,11 +81,11 @@ class GpuSpec(Spec):
     uuid: str = declare_field(field_types.text())
     min_memory_bytes: int = declare_field(
         field_types.externally_read(_SIZE, 0, field_types.make_type_loader(int)),
-        "the least memory of the card, such as 24GB",
+        "the minimum memory of the GPU, such as 24GB",
         key="min_memory",
     )
-    min_cuda: str = declare_field(_VERSION, "the least version of CUDA that its driver has, such as 12.4")
-    min_compute_capability: str = declare_field(_VERSION, "such as 7.5")
+    min_cuda: str = declare_field(_VERSION, "the minimum CUDA version of the driver, such as 12.4")
+    min_compute_capability: str = declare_field(_VERSION, "the minimum CUDA compute capability, such as 7.5")
 
     @property
     def has_minimums(self) -> bool:
@@ -132,10 +138,11 @@ FIELD_SCHEMAS: schema_fragments.Schema = {
     "ram": schema_fragments.build_object_schema(RAM, "memory", "size"),
     "disk": schema_fragments.build_object_schema(DISK, "disk", "size"),
     "gpus": {
-        "description": f"one item a GPU; or {EXAMPLES}",
+        "description": f"a list with one entry per GPU, or {EXAMPLES}",
         "anyOf": [
             schema_fragments.build_array_schema(
-                GpuSpec.build_schema("one GPU; what is left out does not matter"), "one item a GPU"
+                GpuSpec.build_schema("one GPU; an omitted field matches any GPU"),
+                "one entry per GPU",
             ),
             schema_fragments.COUNT,
             schema_fragments.TEXT,

@@ -46,10 +46,14 @@ class EdgeSpec(Spec):
     WHAT = "an edge"
     HINTS: ClassVar = dict.fromkeys(("symetric", "symmetric"), "every edge holds both ways")
 
-    source: str = declare_field(field_types.text(), "the two nodes may also be written as S and T", key="S")
-    target: str = declare_field(field_types.text(), "the other one", key="T")
-    rtt_ms: float = declare_field(_LIMIT, "round trip at most, ms; 0: any", key="rtt", always=True)
-    bw_kbps: float = declare_field(_LIMIT, "bandwidth at least, Kbit/s; 0: any", key="bw", always=True)
+    source: str = declare_field(field_types.text(), "the first node, as an alternative to `edges`", key="S")
+    target: str = declare_field(field_types.text(), "the second node, together with `S`", key="T")
+    rtt_ms: float = declare_field(
+        _LIMIT, "the maximum round-trip time in ms; 0 means no limit", key="rtt", always=True
+    )
+    bw_kbps: float = declare_field(
+        _LIMIT, "the minimum bandwidth in Kbit/s; 0 means no limit", key="bw", always=True
+    )
 
     @classmethod
     def build_property_schemas(cls) -> schema_fragments.Schema:
@@ -95,12 +99,15 @@ class SupervisorSpec(Spec):
     OLDER: ClassVar = {"alloctions": "allocations"}
 
     strategy: str = declare_field(
-        field_types.choice_with_default(("OneForOne", "AllForOne", "RestForOne")), "strategy"
+        field_types.choice_with_default(("OneForOne", "AllForOne", "RestForOne")),
+        "which allocations are restarted when one of them fails",
     )
-    allocations: tuple[str, ...] = declare_field(field_types.text_list(), "allocations", always=True)
+    allocations: tuple[str, ...] = declare_field(
+        field_types.text_list(), "the supervised allocations", always=True
+    )
     children: tuple[SupervisorSpec, ...] = declare_field(
         field_types.externally_read(
-            schema_fragments.build_array_schema(SUPERVISOR_REF, "groups below"),
+            schema_fragments.build_array_schema(SUPERVISOR_REF, "nested supervisors"),
             (),
             field_types.make_list_loader(lambda child: SupervisorSpec.load(child)),
         ),
@@ -138,7 +145,7 @@ class ContractSpec(Spec):
 
     WHAT, REQUIRED = "a contract", ("did",)
 
-    did: str = declare_field(_DID(required="the contract's DID, beginning did:"))
+    did: str = declare_field(_DID(required="the contract's DID, beginning did:"), "the contract's DID")
     host: str = declare_field(_DID())
     provider: str = declare_field(field_types.text())
     requestor: str = declare_field(field_types.text())
@@ -222,7 +229,11 @@ SCRIPTS: Final = FieldType[Mapping[str, bytes]](
     lambda scripts: {name: base64.b64encode(text).decode() for name, text in scripts.items()},
 )
 SUBNET: Final = FieldType[bool | None](
-    schema_fragments.build_object_schema({"join": {"type": "boolean"}}, "", "join"),
+    schema_fragments.build_object_schema(
+        {"join": {"type": "boolean", "description": "the orchestrator's machine also joins the network"}},
+        "",
+        "join",
+    ),
     None,
     _read_subnet,
     lambda subnet: bool(field_types.make_type_loader(dict)(subnet)["join"]),

@@ -36,11 +36,13 @@ class UpdateSpec(Spec):
     )
     parallelism: int = declare_field(
         field_types.number(0, limits.PROJECT_REPLICAS.most, default=1),
-        "replicas at a time; 0: all",
+        "the number of replicas that are replaced at a time; 0 means all",
         always=True,
     )
     delay_ns: int = declare_field(
-        field_types.duration_with_default("the pause before the next replicas", zero=True, max_s=LONGEST_S),
+        field_types.duration_with_default(
+            "the delay between two batches of replicas", zero=True, max_s=LONGEST_S
+        ),
         key="delay",
     )
     monitor_ns: int = declare_field(
@@ -51,7 +53,7 @@ class UpdateSpec(Spec):
     )
     failure_action: str = declare_field(
         field_types.choice_with_default((ROLLBACK, PAUSE, CONTINUE), ROLLBACK),
-        "what a failure does",
+        "what happens when new instances fail",
         always=True,
     )
     max_failure_ratio: float = declare_field(
@@ -77,5 +79,7 @@ class RollbackSpec(UpdateSpec):
     WHAT = "rollback"
 
     failure_action: str = declare_field(
-        field_types.choice_with_default((PAUSE, CONTINUE), PAUSE), "what a failure does", always=True
+        field_types.choice_with_default((PAUSE, CONTINUE), PAUSE),
+        "what happens when new instances fail",
+        always=True,
     )

@@ -49,27 +49,26 @@ class VolumeSpec(Spec):
     OLDER: ClassVar = {"mountpoint": "mount_destination", "source": "src", "readonly": "read_only"}
 
     type: str = declare_field(
-        field_types.choice_with_default(("local", "glusterfs"), required=True), "kind of volume"
+        field_types.choice_with_default(("local", "glusterfs"), required=True),
+        "the kind of volume; no node supports glusterfs",
     )
-    mount_destination: str = declare_field(_DESTINATION, "where it appears, absolute")
+    mount_destination: str = declare_field(_DESTINATION, "the absolute path at which the volume is mounted")
     name: str = declare_field(field_types.text())
     src: str = declare_field(field_types.text(), "local: a volume's name, or an absolute path")
-    read_only: bool = declare_field(field_types.flag(), always=True)
-    servers: tuple[str, ...] = declare_field(field_types.text_list(), "glusterfs")
-    client_private_key: str = declare_field(field_types.ANY_TEXT)
-    client_pem: str = declare_field(field_types.ANY_TEXT)
-    client_ca: str = declare_field(field_types.ANY_TEXT)
+    read_only: bool = declare_field(field_types.flag(), "mount the volume read-only", always=True)
+    servers: tuple[str, ...] = declare_field(field_types.text_list(), "glusterfs: the servers")
+    client_private_key: str = declare_field(field_types.ANY_TEXT, "glusterfs: the client's private key")
+    client_pem: str = declare_field(field_types.ANY_TEXT, "glusterfs: the client's certificate")
+    client_ca: str = declare_field(field_types.ANY_TEXT, "glusterfs: the certificate authority")
     formerly: tuple[str, ...] = declare_field(
         field_types.text_list(single="write `formerly: [NAME]`"),
         "local: names under which an earlier deployment may have kept its data",
     )
-    create: bool = declare_field(
-        field_types.flag(), "local: make the folder of the host if it does not exist"
-    )
+    create: bool = declare_field(field_types.flag(), "local: create the host folder if it does not exist")
     unnamed: bool = declare_field(replace(field_types.flag(), schema={}))
     subpath: str = declare_field(
         field_types.text(_INSIDE),
-        "docker: the folder inside the named volume that appears; default: all of it",
+        "docker: mount only this folder of the named volume",
     )
     nocopy: bool = declare_field(field_types.flag(), "docker: a new volume does not get the image's files")
     stands_for: str = declare_field(

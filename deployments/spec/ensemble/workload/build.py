@@ -74,7 +74,7 @@ class BuildSpec(Record):
 
     context: str = declare_field(
         field_types.text(required="the folder with the Dockerfile, such as `build: .`"),
-        "the folder with the files; the command line uploads it and writes its digest here",
+        "the build context; the command line uploads this folder and writes its digest here",
     )
     dockerfile: str = declare_field(
         field_types.text(_INSIDE, schema=schema_fragments.TEXT | {"default": DOCKERFILE}),
@@ -83,7 +83,7 @@ class BuildSpec(Record):
     dockerfile_inline: str = declare_field(field_types.text(), "the Dockerfile itself")
     args: Mapping[str, str] = declare_field(
         field_types.text_map(_find_argument_problem),
-        "values for its ARG instructions, which the image keeps: no secrets",
+        "values for ARG instructions; the image keeps them, so do not pass secrets",
     )
     target: str = declare_field(
         field_types.text(_STAGE), "the stage whose image is used; default: the last one"
@@ -99,10 +99,8 @@ class BuildSpec(Record):
         field_types.record_list(BuildSecret, hint="write `- {id: npmrc, secret: NAME}`", unique="id"),
         "what `RUN --mount=type=secret` can read",
     )
-    pull: bool = declare_field(
-        field_types.flag(), "ask the registry for newer base images, once a deployment"
-    )
-    no_cache: bool = declare_field(field_types.flag(), "repeat every step, once a deployment")
+    pull: bool = declare_field(field_types.flag(), "pull newer base images, once per deployment")
+    no_cache: bool = declare_field(field_types.flag(), "build without the cache, once per deployment")
 
     @property
     def path(self) -> str:

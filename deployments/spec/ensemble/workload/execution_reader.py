@@ -38,14 +38,16 @@ _UNKNOWN_FIELD_HINTS: Final = {
 }
 # Members that people write, and that no stored workload has.
 _INPUT_ONLY_FIELDS: Final[schema_fragments.Schema] = {
-    "type": schema_fragments.build_enum_schema(EXECUTORS, "equal to the executor"),
-    "root_file_system": schema_fragments.build_text_schema("firecracker: its word for `image`"),
+    "type": schema_fragments.build_enum_schema(EXECUTORS, "must be the same as `executor`"),
+    "root_file_system": schema_fragments.build_text_schema("firecracker: an alias of `image`"),
     "checksum": schema_fragments.build_text_schema(
-        "vm: that of an `image` with a web address, sha256:.. or sha512:.."
+        "vm: the checksum of an `image` that is a URL, as sha256:.. or sha512:.."
     ),
 }
 SCHEMA: Final = schema_fragments.build_object_schema(
-    _INPUT_ONLY_FIELDS | Workload.build_property_schemas(), "how it is started", "type"
+    _INPUT_ONLY_FIELDS | Workload.build_property_schemas(),
+    "the image or program to run, and its options",
+    "type",
 )
 
 

@@ -48,18 +48,18 @@ class FileSpec(Record):
 
     WHAT, REQUIRED = "a file", ("path",)
 
-    path: str = declare_field(field_types.text(_PATH, required=_PATH.hint), "where it lies in the container")
-    content: str | None = declare_field(field_types.CONTENT)
-    base64: str = declare_field(field_types.text(), "the content of a file that is no text")
+    path: str = declare_field(field_types.text(_PATH, required=_PATH.hint), "the path in the container")
+    content: str | None = declare_field(field_types.CONTENT, "the content of a text file")
+    base64: str = declare_field(field_types.text(), "the content of a binary file, in base64")
     mode: str = declare_field(
         field_types.text(TextRule("0?[0-7]{3}", 'such as "0755"', "are no rights")),
-        "its rights, such as 0755; default: 0644",
+        "the permissions, such as 0755; default: 0644",
     )
-    uid: int = declare_field(field_types.number(0, ID_MAX), "the user to whom it belongs; default: 0")
-    gid: int = declare_field(field_types.number(0, ID_MAX), "its group; default: 0")
+    uid: int = declare_field(field_types.number(0, ID_MAX), "the owner's user id; default: 0")
+    gid: int = declare_field(field_types.number(0, ID_MAX), "the group id; default: 0")
     modified: str = declare_field(
         field_types.text(TextRule(TIME, 'seconds since 1970, such as "1700000000.25"', "is no time")),
-        "the time of a file with `content` or `base64`, in seconds since 1970",
+        "the modification time of a file with `content` or `base64`, in seconds since 1970",
     )
     bundle: str = declare_field(
         field_types.text(
@@ -77,7 +77,7 @@ class FileSpec(Record):
     )
     digest: str = declare_field(
         field_types.text(TextRule(is_digest, "leave it out", "is no digest")),
-        "that of the dataset's version; the site adds it",
+        "the digest of the dataset's version; set by the site",
     )
     secret: str = declare_field(
         field_types.text(SECRET_NAME), "the name of a secret, whose value is the content"
@@ -85,9 +85,11 @@ class FileSpec(Record):
     url: str = declare_field(
         field_types.text(), "the web address from which the node downloads it, read-only"
     )
-    checksum: str = declare_field(field_types.text(), "that of the file at `url`: sha256:.. or sha512:..")
+    checksum: str = declare_field(
+        field_types.text(), "the checksum of the file at `url`, as sha256:.. or sha512:.."
+    )
     read_only: bool = declare_field(
-        field_types.flag(default=True), "a bundle: the container cannot change it; default: true"
+        field_types.flag(default=True), "with `bundle`: mount it read-only; default: true"
     )
 
     @property

@@ -30,16 +30,20 @@ class LifecycleHook(Record):
 
     kind: str = ""
     number: int = 0
-    cmd: tuple[str, ...] = declare_field(field_types.command_list(SHELL), "the command, word by word")
+    cmd: tuple[str, ...] = declare_field(
+        field_types.command_list(SHELL), "the command and its arguments, as a list"
+    )
     environment: tuple[str, ...] = declare_field(
         options.make_variables_type(
             "a hook cannot name a secret", "give the variable to the container: its hooks get it, too"
         ),
         "KEY=VALUE entries beyond those of the container",
     )
-    user: str = declare_field(options.USER)
-    working_directory: str = declare_field(field_types.text())
-    privileged: bool = declare_field(field_types.flag(), "refused unless the node's owner allows it")
+    user: str = declare_field(options.USER, "the user who runs the hook, by name or id")
+    working_directory: str = declare_field(field_types.text(), "the folder in which the hook starts")
+    privileged: bool = declare_field(
+        field_types.flag(), "run in privileged mode, which the node's owner must allow"
+    )
 
     def __str__(self) -> str:
         return f"{self.kind} hook {self.number}"
@@ -64,7 +68,7 @@ class PreStartHook(LifecycleHook):
         field_types.text(
             TextRule(is_image, "registry/name:tag, the name in small letters", "is no image name")
         ),
-        "default: that of the container",
+        "the image in which the hook runs; default: the container's image",
     )
 
     def check_and_normalize(self, reader: FieldReader) -> Self:

@@ -45,8 +45,8 @@ _field_since_0_2 = partial(declare_field, since="0.2.0", feature=CONTAINER_OPTIO
 _option_since_0_2 = partial(declare_engine_option, since="0.2.0", feature=CONTAINER_OPTIONS)
 
 
-def _describe_namespace(what: str) -> str:
-    return f"docker: the node's own {what}, which its owner must allow"
+def _describe_namespace(kind: str) -> str:
+    return f"docker: use the host's {kind} namespace, which the node's owner must allow"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -63,13 +63,13 @@ class Workload(Record):
     # The image
     image: str = declare_field(
         field_types.text(),
-        "docker, containerd: registry/name:tag, also with a digest; with `build` only a name for people; "
-        "vm: its disk, as an uploaded file or a path",
+        "docker, containerd: registry/name:tag, optionally with a digest, or with `build` only a "
+        "display name; vm: the disk image, as an uploaded file, a URL or a path",
         of=(*_CONTAINERS, *_VM),
     )
     build: BuildSpec | None = declare_field(
         FOLDER_OR_BUILD,
-        "docker: the folder from which the node makes the image, or a map with more",
+        "docker: the folder from which the node builds the image, or a map of build options",
         since="0.2.0",
         feature="builds",
     )
@@ -80,40 +80,48 @@ class Workload(Record):
     )
     pull_policy: str = declare_field(
         field_types.optional_choice("missing", "always", "never", default="missing"),
-        "docker: when the registry is asked",
+        "docker: when to pull the image",
         since="0.2.0",
     )
     registry_login: RegistryLogin | None = declare_field(
-        field_types.nested_record(RegistryLogin), "docker: for an image that is not public", since="0.2.0"
+        field_types.nested_record(RegistryLogin),
+        "docker: the credentials for a private registry",
+        since="0.2.0",
     )
 
     # The program
     entrypoint: tuple[str, ...] = declare_field(
-        field_types.command_list('["/bin/tool"]'), "the program, word by word", of=_COMMANDS
+        field_types.command_list('["/bin/tool"]'), "the program and its arguments, as a list", of=_COMMANDS
     )
     # An empty `entrypoint` has always meant the image's, so leaving that out needs a member of its own.
     image_entrypoint: bool = declare_field(
         field_types.flag(default=True),
-        "docker: without `entrypoint`, that of the image runs; default: true",
+        "docker: use the image's entrypoint if `entrypoint` is not set; default: true",
         since="0.3.0",
     )
     cmd: tuple[str, ...] = declare_field(
-        field_types.command_list(SHELL), "the command or the program's arguments, word by word", of=_COMMANDS
+        field_types.command_list(SHELL),
+        "the command, or the arguments of the entrypoint, as a list",
+        of=_COMMANDS,
     )
     environment: tuple[str, ...] = declare_field(options.VARIABLES, "KEY=VALUE entries", of=_COMMANDS)
     secret_environment: tuple[str, ...] = declare_field(
         options.SECRET_VARIABLES,
         "docker: entries of `environment` with ${secret:NAME}, as the site stores them",
     )
-    working_directory: str = declare_field(field_types.text(), of=_COMMANDS, engine="WorkingDir")
-    user: str = declare_field(options.USER, of=_CONTAINERS, engine="User")
+    working_directory: str = declare_field(
+        field_types.text(), "the folder in which the command starts", of=_COMMANDS, engine="WorkingDir"
+    )
+    user: str = declare_field(
+        options.USER, "the user who runs the command, by name or id", of=_CONTAINERS, engine="User"
+    )
     group_add: tuple[str, ...] = _option_since_0_2(
         field_types.validated_text_list(options.GROUP, {"type": ["integer", "string"]}),
         "docker: further groups of its user, by number or name",
         engine="HostConfig.GroupAdd",
     )
     init: bool | None = _field_since_0_2(
-        field_types.STATED_FLAG, "docker: a small init is process 1; default: true"
+        field_types.STATED_FLAG, "docker: run a small init program as process 1; default: true"
     )
     tty: bool = declare_field(
         field_types.flag(),
@@ -133,7 +141,8 @@ class Workload(Record):
 
     # Its start and its end
     restart_policy: str = declare_field(
-        field_types.optional_choice("no", "on-failure", "always", "unless-stopped"), "docker's own"
+        field_types.optional_choice("no", "on-failure", "always", "unless-stopped"),
+        "docker: the restart policy, as in Docker",
     )
     keep_container: bool | None = declare_field(
         field_types.STATED_FLAG, "docker: restarts use the same container, so its files stay; default: false"
@@ -155,18 +164,19 @@ class Workload(Record):
     )
     stop_signal: str = _option_since_0_2(
         field_types.text(options.SIGNAL),
-        "docker: the signal that asks it to end; default: the image's",
+        "docker: the signal that stops the container; default: the image's stop signal",
         engine="StopSignal",
     )
     stop_grace_period: int | None = _field_since_0_2(
         field_types.optional_duration(
-            "docker: the time to end by itself, at most 10m; default: 10s", max_s=GRACE_MAX_S
+            "docker: the time between the stop signal and the kill, at most 10m; default: 10s",
+            max_s=GRACE_MAX_S,
         ),
         of=(DOCKER, *_VM),
     )
     drain_period: int | None = declare_field(
         field_types.optional_duration(
-            "docker: the time for open answers when it is replaced, at most 1h", max_s=3_600
+            "docker: the time that a replaced instance gets to finish open requests, at most 1h", max_s=3_600
         ),
         since="0.4.0",
     )
@@ -206,12 +216,13 @@ class Workload(Record):
     )
     deployment_network: str = declare_field(
         field_types.text(_ID, schema=schema_fragments.build_text_schema("", "[0-9a-f]{64}")),
-        "docker: the id of another deployment of its owner, whose network on the same node it joins",
+        "docker: join the network of the deployment with this id, which has the same owner and node",
         since="0.3.0",
     )
     expose: tuple[int, ...] = _field_since_0_2(
         options.PORTS,
-        "TCP ports inside that people can open; vm: also those that other allocations and health checks reach",
+        "the workload's TCP ports that people can open; vm: also the ports for other allocations and "
+        "health checks",
         of=(DOCKER, *_VM),
     )
     hostname: str = _field_since_0_2(
@@ -226,11 +237,12 @@ class Workload(Record):
         as_in_compose=True,
     )
     network_aliases: tuple[str, ...] = _field_since_0_2(
-        field_types.validated_text_list(options.NAME), "docker: further names by which others find it"
+        field_types.validated_text_list(options.NAME),
+        "docker: additional host names by which other allocations reach the container",
     )
     links: tuple[str, ...] = _field_since_0_2(
         field_types.validated_text_list(options.LINK),
-        "docker: names by which only it finds others on the same node, such as db:mysql",
+        "docker: this container's own aliases for allocations on the same node, such as db:mysql",
     )
     extra_hosts: tuple[str, ...] = _field_since_0_2(
         options.HOSTS, "docker: entries of /etc/hosts, such as db:10.0.0.5"
@@ -254,7 +266,7 @@ class Workload(Record):
     # Its limits
     ulimits: Mapping[str, Ulimit] = _field_since_0_2(options.ULIMITS, "docker: limits such as nofile: 65536")
     pids_limit: int = _field_since_0_2(
-        field_types.number(options.NO_LIMIT), "docker: number of processes", as_in_compose=True
+        field_types.number(options.NO_LIMIT), "docker: the maximum number of processes", as_in_compose=True
     )
     cpuset: str = declare_engine_option(
         field_types.text(options.CORES),
@@ -264,21 +276,21 @@ class Workload(Record):
     )
     oom_score_adj: int = _field_since_0_2(
         field_types.number(-1000, 1000),
-        "docker: above 0, it ends sooner when memory is short; below 0 the node's owner must allow",
+        "docker: above 0, the container is killed sooner when memory runs out; below 0 needs an allowance",
         as_in_compose=True,
     )
 
     # Its rights
     privileged: bool = declare_field(
-        field_types.flag(), "refused unless the node's owner allows it", of=_CONTAINERS
+        field_types.flag(), "run in privileged mode, which the node's owner must allow", of=_CONTAINERS
     )
     cap_add: tuple[str, ...] = declare_field(
         field_types.custom_text_list(FieldReader.read_texts, schema_fragments.TEXT),
-        "docker: kernel capabilities that the node's owner must allow",
+        "docker: kernel capabilities to add, which the node's owner must allow",
     )
     cap_drop: tuple[str, ...] = _field_since_0_2(
         field_types.validated_text_list(options.CAPABILITY),
-        "docker: kernel capabilities that it does without, or ALL",
+        "docker: kernel capabilities to drop, or ALL",
         as_in_compose=True,
     )
     security_opt: tuple[str, ...] = _field_since_0_2(
@@ -296,24 +308,28 @@ class Workload(Record):
     sysctls: Mapping[str, str] = _field_since_0_2(
         options.SYSCTLS, "docker: kernel settings, which the node's owner must allow"
     )
-    pid: str = declare_field(options.NAMESPACE, _describe_namespace("processes"))
-    ipc: str = declare_field(options.NAMESPACE, _describe_namespace("shared memory"))
-    userns_mode: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("users"))
-    uts: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("host name"))
-    cgroup: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("control groups"))
+    pid: str = declare_field(options.NAMESPACE, _describe_namespace("PID"))
+    ipc: str = declare_field(options.NAMESPACE, _describe_namespace("IPC"))
+    userns_mode: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("user"))
+    uts: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("UTS"))
+    cgroup: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("cgroup"))
     runtime: str = declare_field(
-        field_types.optional_choice("runc", "kata", default="runc"), "containerd", of=("containerd",)
+        field_types.optional_choice("runc", "kata", default="runc"),
+        "containerd: the container runtime",
+        of=("containerd",),
     )
 
     # A virtual machine
-    kernel_image: str = declare_field(field_types.text(), "vm, firecracker", of=_VM)
-    kernel_args: str = declare_field(field_types.ANY_TEXT, of=_VM)
-    initrd: str = declare_field(field_types.ANY_TEXT, of=_VM)
+    kernel_image: str = declare_field(field_types.text(), "vm, firecracker: the kernel to boot", of=_VM)
+    kernel_args: str = declare_field(
+        field_types.ANY_TEXT, "vm, firecracker: the kernel's command line", of=_VM
+    )
+    initrd: str = declare_field(field_types.ANY_TEXT, "vm, firecracker: the initial RAM disk", of=_VM)
     disks: tuple[VmDiskSpec, ...] = declare_field(
         field_types.record_list(VmDiskSpec), "vm: further disks", of=_VM
     )
     kvm: bool = declare_field(
-        field_types.flag(), "vm: only on nodes that do not emulate the processor", of=_VM
+        field_types.flag(), "vm: require hardware virtualization instead of emulation", of=_VM
     )
     uefi: bool = declare_field(
         field_types.flag(),
@@ -329,7 +345,9 @@ class Workload(Record):
         "vm: public keys with which its first user can log in",
         of=_VM,
     )
-    user_data: str = declare_field(field_types.ANY_TEXT, "vm: what cloud-init does at the first boot", of=_VM)
+    user_data: str = declare_field(
+        field_types.ANY_TEXT, "vm: the cloud-init user data for the first boot", of=_VM
+    )
     mmds_message: str = declare_field(
         field_types.ANY_TEXT, "vm, firecracker: data that the guest finds in its cloud-init metadata", of=_VM
     )

@@ -79,9 +79,11 @@ class NetworkEntry(Record):
         field_types.text(
             _NAME, required="such as backend", schema=schema_fragments.build_text_schema("", NAME.pattern)
         ),
-        f"the network; `{DEFAULT}` is that of allocations which name none",
+        f"the network's name; allocations that name no network are in `{DEFAULT}`",
     )
-    internal: bool = declare_field(field_types.flag(), "the network has no way out; default: false")
+    internal: bool = declare_field(
+        field_types.flag(), "block traffic that leaves the network; default: false"
+    )
     subnet: str = declare_field(
         field_types.text(), "its private IPv4 addresses, such as 172.28.0.0/24; default: the node chooses"
     )

@@ -271,10 +271,11 @@ class RegistryLogin(Record):
     username: str = declare_field(field_types.text())
     password: str = declare_field(field_types.text())
     secret: str = declare_field(
-        field_types.text(_SECRET), "the secret with the password, or without a username with USER:PASSWORD"
+        field_types.text(_SECRET),
+        "the name of a secret with the password, or with USER:PASSWORD if `username` is not set",
     )
     registry: str = declare_field(
-        field_types.text(), "with `build`: the registry whose images need it; default: that of `image`"
+        field_types.text(), "with `build`: the registry to log in to; default: the registry of `image`"
     )
 
     def check_and_normalize(self, reader: FieldReader) -> Self:

@@ -36,9 +36,9 @@ class VmDiskSpec(Record):
         )
     )
     image: str = declare_field(
-        field_types.text(), "what it holds at the beginning; without it, the disk is empty"
+        field_types.text(), "the disk image with the initial content; default: an empty disk"
     )
-    checksum: str = declare_field(field_types.text(), "that of an `image` with a web address")
+    checksum: str = declare_field(field_types.text(), "the checksum of an `image` that is a URL")
 
 
 def format_disk_path(number: int) -> str:

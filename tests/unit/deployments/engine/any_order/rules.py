@@ -1,4 +1,4 @@
-"""The six rules of docs/development/engine.md. They judge by facts and what really runs, never by a plan's reasons."""
+"""The invariants of docs/development/engine.md. They judge by facts and what really runs, never by a plan's reasons."""
 
 from __future__ import annotations
 
