@@ -15,7 +15,7 @@ example limits your mail to failures and crash loops:
 
 The site sends one notification for a lasting problem. The column "not repeated until" says what must happen before the
 same problem is reported again. [Notifications](notifications.md) explains how to set up channels, and
-[which events send nothing](notifications.md#what-stays-quiet)."""
+[which events send nothing](notifications.md#events-without-a-notification)."""
 CERTIFICATES = """\
 To find expiring certificates, the site reads its own certificate, and connects to its HTTPS address to read the
 certificate of the reverse proxy. `DMS_CERTIFICATE_ANSWER_S=0` turns that connection off."""

@@ -40,18 +40,18 @@ GROUPS: dict[str, list[Variable]] = {
         V(
             "DMS_STORAGE_ANSWER_S",
             "The timeout for a request to the "
-            "[site's storage](../operating/high-availability.md#the-sites-storage).",
+            "[site's storage](../operating/high-availability.md#shared-storage).",
         ),
     ],
     "Address and TLS": [
         V(
             "DMS_PUBLIC_URL",
-            "The site's URL [behind a reverse proxy](../operating/install.md#behind-a-proxy-with-tls). An "
+            "The site's URL [behind a reverse proxy](../operating/install.md#reverse-proxy-and-https). An "
             "`https://` URL turns on secure cookies, HSTS and redirects.",
         ),
         V(
             "DMS_APPS_DOMAIN",
-            "The domain under which [services get their host names](ports-and-domains.md#names-for-services).",
+            "The domain under which [services get their host names](ports-and-domains.md#wildcard-domain-and-https).",
         ),
         V("DMS_ALLOWED_HOSTS", "Additional host names of the site, separated by commas."),
         V(
@@ -77,7 +77,7 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_FAILOVER",
-            "`1` makes [leases](../operating/high-availability.md#times) long enough for a failover of "
+            "`1` makes [leases](../operating/high-availability.md#failover-times) long enough for a failover of "
             "the database.",
             "`1` under `up` and `worker` with several hosts, or several servers in `DATABASE_URL`",
         ),
@@ -95,7 +95,7 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_WORKER_REDIS_URL", "The broker URL that worker nodes use.", "`REDIS_URL`"),
     ],
     "Backups": [
-        V("DMS_BACKUP_PROOF_S", "The interval between [restore tests](../operating/backup.md#the-proof)."),
+        V("DMS_BACKUP_PROOF_S", "The interval between [restore tests](../operating/backup.md#restore-tests)."),
         V("DMS_BACKUP_PROOF_BYTES", "The total size of the volumes that one restore test restores."),
         V("DMS_BACKUP_RECENT_S", "Backups younger than this are kept, regardless of the retention rules."),
         V(
@@ -105,7 +105,7 @@ GROUPS: dict[str, list[Variable]] = {
         V(
             "DMS_RECOVERY_AGAIN_S",
             "The delay before the first retry of a failed "
-            "[recovery from backups](volume-backups.md#when-a-machine-is-lost).",
+            "[recovery from backups](volume-backups.md#failover-when-a-machine-is-lost).",
         ),
         V("DMS_BACKUP_STEP_S", "The timeout for backing up or restoring one volume."),
     ],
@@ -121,7 +121,7 @@ GROUPS: dict[str, list[Variable]] = {
         V(
             "DMS_OIDC_ISSUER",
             "The issuer URL of an OpenID Connect provider for "
-            "[single sign-on](../operating/users.md#identity-provider).",
+            "[single sign-on](../operating/users.md#single-sign-on-openid-connect).",
         ),
         V("DMS_OIDC_CLIENT_ID", "The site's client ID at the provider."),
         V("DMS_OIDC_CLIENT_SECRET", "The site's client secret."),
@@ -133,7 +133,7 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_OIDC_GROUPS",
-            "The [mapping of the provider's groups](../operating/users.md#groups-of-the-provider) to "
+            "The [mapping of the provider's groups](../operating/users.md#map-groups-to-roles-and-teams) to "
             "roles and teams.",
         ),
         V("DMS_OIDC_GROUPS_CLAIM", "The claim that contains the groups.", "`groups`"),
@@ -175,7 +175,7 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_DOWNLOAD_HOSTS",
-            "The private hosts that [downloads](files.md#from-the-web) and webhooks may reach, separated "
+            "The private hosts that [downloads](files.md#mount-a-file-from-a-url) and webhooks may reach, separated "
             "by commas.",
         ),
         V(
@@ -234,7 +234,7 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_VISIT_WAKE_S",
-            "How long a request waits for a sleeping service to [wake](autoscaling.md#waking).",
+            "How long a request waits for a sleeping service to [wake](autoscaling.md#waking-and-cold-starts).",
         ),
         V(
             "DMS_VISIT_HELD_MAX",
@@ -242,22 +242,22 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_BACKUP_PAUSE_S",
-            "The maximum time for which a backup may [pause a service](volume-backups.md#databases).",
+            "The maximum time for which a backup may [pause a service](volume-backups.md#database-backups).",
         ),
         V("DMS_EXEC_IDLE_S", "An idle [terminal](ssh.md) ends after this time."),
     ],
     "Limits": [
-        V("DMS_FILES_MAX_BYTES", "The size of one [uploaded](files.md#upload) file or folder."),
+        V("DMS_FILES_MAX_BYTES", "The size of one [uploaded](files.md#upload-a-folder) file or folder."),
         V("DMS_FILES_OF_OWNER_MAX_BYTES", "The total size of one owner's uploads on a node."),
-        V("DMS_RESULTS_MAX_BYTES", "The size of the [results](files.md#results) of one allocation."),
+        V("DMS_RESULTS_MAX_BYTES", "The size of the [results](files.md#download-results) of one allocation."),
         V("DMS_RESULTS_KEPT_MAX_BYTES", "The total size of the results on a node."),
-        V("DMS_LOG_MAX_BYTES", "The size of the [log](logs.md#what-is-kept) of one attempt."),
+        V("DMS_LOG_MAX_BYTES", "The size of the [log](logs.md#log-retention-and-size) of one attempt."),
         V("DMS_LOG_KEPT_MAX_BYTES", "The total size of the stored logs on a node."),
         V("DMS_IMAGES_MAX_BYTES", "The total size of the container images in use on a node."),
         V("DMS_VM_IMAGES_MAX_BYTES", "The total size of the disk images of virtual machines."),
         V(
             "DMS_EXEC_SESSIONS_MAX",
-            "The number of open terminals. All people [share this limit](limits.md#common-supplies).",
+            "The number of open terminals. All people [share this limit](limits.md#limits-shared-between-users).",
         ),
         V("DMS_OPEN_CONNECTIONS_MAX", "The number of open connections to services."),
         V("DMS_LOG_FOLLOWERS_MAX", "The number of logs that can be followed at the same time."),
@@ -302,7 +302,7 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_EVENT_RETENTION_S", "How long the timelines of nodes are kept."),
         V(
             "DMS_AUDIT_KEPT_S",
-            "How long entries of the [audit log](../operating/monitoring.md#the-audit-log-who-did-what) "
+            "How long entries of the [audit log](../operating/monitoring.md#audit-log) "
             "are kept.",
         ),
     ],
@@ -343,7 +343,7 @@ GROUPS: dict[str, list[Variable]] = {
     "libp2p": [
         V(
             "DMS_P2P",
-            "`on` starts the [libp2p host](networking.md#the-network-libp2p-between-sites) with the site. "
+            "`on` starts the [libp2p host](networking.md#libp2p-between-sites) with the site. "
             "`off` uses HTTPS only.",
             "when needed",
         ),
