@@ -142,7 +142,8 @@ class Verbs(viewsets.GenericViewSet[Any]):
     def get_serializer(self, *args: Any, **kwargs: Any) -> serializers.BaseSerializer[Any]:
         """Return the serializer. A `GET` of one row may choose its fields with `?fields=`."""
         serializer = super().get_serializer(*args, **kwargs)
-        names = self.request.query_params.get("fields") if args and self.action == "retrieve" else None
+        is_reading_row = self.action == "retrieve" and self.request.method == "GET"
+        names = self.request.query_params.get("fields") if args and is_reading_row else None
         if names and isinstance(serializer, serializers.Serializer):
             select_fields(serializer, names)
         return serializer

@@ -55,7 +55,7 @@ def test_a_deployment_is_created_stopped_started_and_deleted(people: People) -> 
     assert early.json() == bob("post", "dms/node/deployment/delete", ID="report").json()
     assert early.status_code == 409
 
-    assert bob("post", "deployments/bob/report/stop/").json()["id"] == key
+    assert bob("post", "deployments/bob/report/stop/?fields=only-a-get-has-them").json()["id"] == key
     assert last_entry() == ("/dms/node/deployment/shutdown", "allowed", "rest", {"ID": "bob/report"})
     deployment_advance(key)
     assert bob("post", f"deployments/{key[:8]}/start").json()["status"] == "Preparing"
