@@ -527,6 +527,8 @@ class Numbers(BidNumbers):
     password_checks_at_once: int = 16
     # Attempts of one address in a row, and then one per minute, before attempts of other addresses go first.
     password_checks_of_address: int = 3
+    # For all addresses together that were refused so many times, without a minute of quiet.
+    password_checks_of_flood_per_s: float = 0.5
     password_wait_s: float = 10.0
     # A refusal takes at least so long, so that its time does not reveal whether an account exists.
     password_refusal_min_s: float = 0.3

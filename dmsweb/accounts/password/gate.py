@@ -3,7 +3,8 @@
 Anybody may post to the login page as fast as the network allows. Besides its hash, each attempt takes milliseconds of
 the one interpreter that serves the pages. Therefore the gate admits attempts one by one at a steady pace. A few may
 wait, which costs only a connection; the others get a stored answer 429. An address that tries often is refused at a
-shorter queue, so that a single attempt still gets in while others try by the hundred.
+shorter queue, so that a single attempt still gets in while others try by the hundred. Addresses that keep trying
+although they are refused share a much slower pace: at the full pace, their hashes would take a whole core.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from collections.abc import Callable, MutableMapping
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS, Numbers
-from capabilities.limits.buckets import SharedBuckets
+from capabilities.limits.buckets import KNOWN_MAX, SharedBuckets
+from capabilities.rules.cache import LruCache
 from dmsweb.api.limits import (
     Application,
     Receive,
@@ -33,6 +35,23 @@ RESERVED_FRACTION = 0.75
 REDIRECTS = range(300, 400)
 
 
+class RefusalCounter:
+    """Counts the refusals of each address in this process, until it has had none for a minute."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._counts: LruCache[str, tuple[int, float]] = LruCache(KNOWN_MAX)
+
+    def count_refusals(self, key: str) -> int:
+        """Return the recent refusals of an address."""
+        count, refused_at = self._counts.get(key) or (0, 0.0)
+        return count if 0 <= self._clock() - refused_at < MINUTE_S else 0
+
+    def record_refusal(self, key: str) -> None:
+        """Count one more."""
+        self._counts.put(key, (self.count_refusals(key) + 1, self._clock()))
+
+
 class PasswordCheckQueue:
     """The site's queue of password checks, for one event loop.
 
@@ -45,12 +64,27 @@ class PasswordCheckQueue:
         # Each attempt that waits, in any process, has spent a token in advance.
         self._pace = SharedBuckets("passwords", numbers.password_checks_per_s, 1, clock)
         self._addresses = SharedBuckets("attempts", 1 / MINUTE_S, numbers.password_checks_of_address, clock)
+        self._refusals, self._refusals_max = RefusalCounter(clock), numbers.password_checks_of_address
+        self._flood_pace = SharedBuckets("flood", numbers.password_checks_of_flood_per_s, 1, clock)
         self._taken = 0
         self._lock = asyncio.Lock()
 
     async def acquire_slot(self, address: str) -> float | None:
         """Take a place; return the seconds until the attempt may begin, or None if there is no place."""
         key = compute_rate_limit_key(address)
+        is_flooding = self._refusals.count_refusals(key) >= self._refusals_max
+        wait_s = await self._take_place(key) if not is_flooding or await self._take_flood_turn() else None
+        if wait_s is None:
+            self._refusals.record_refusal(key)
+        return wait_s
+
+    async def _take_flood_turn(self) -> bool:
+        async with self._lock:
+            if self._flood_pace.estimate_remaining() < 1:
+                return False
+            return await asyncio.to_thread(self._flood_pace.spend, needs=1) is not None
+
+    async def _take_place(self, key: str) -> float | None:
         async with self._lock:
             used = min(1.0, 1 - self._addresses.estimate_remaining(key) / self._addresses.burst)
             places = math.ceil(self._max_slots * (1 - RESERVED_FRACTION * used))

@@ -110,6 +110,25 @@ async def test_who_has_not_tried_finds_a_place_among_many_who_have(clock):
             leaves.sort()
 
 
+async def test_addresses_that_ignore_refusals_share_a_slow_pace_until_they_pause(clock):
+    queue = PasswordCheckQueue(clock=clock)
+
+    async def flood(seconds):
+        admitted = 0
+        for turn in range(50 * seconds):
+            clock.now += 0.02
+            if await queue.acquire_slot(f"192.0.2.{turn % 50}") is not None:
+                admitted += 1
+                queue.release_slot()
+        return admitted
+
+    await flood(20)
+    assert 0 < await flood(100) <= 100 * NUMBERS.password_checks_per_s / 2
+    assert await queue.acquire_slot("198.51.100.1") is not None
+    clock.now += 61
+    assert None not in [await queue.acquire_slot(f"192.0.2.{number}") for number in range(3)]
+
+
 async def test_one_address_alone_does_not_take_all_places(clock):
     places = PasswordCheckQueue(clock=clock)
     taken = [await places.acquire_slot("192.0.2.1") for _ in range(NUMBERS.password_checks_at_once)]
