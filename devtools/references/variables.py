@@ -95,7 +95,10 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_WORKER_REDIS_URL", "The broker URL that worker nodes use.", "`REDIS_URL`"),
     ],
     "Backups": [
-        V("DMS_BACKUP_PROOF_S", "The interval between [restore tests](../operating/backup.md#restore-tests)."),
+        V(
+            "DMS_BACKUP_PROOF_S",
+            "The interval between [restore tests](../operating/backup.md#restore-tests).",
+        ),
         V("DMS_BACKUP_PROOF_BYTES", "The total size of the volumes that one restore test restores."),
         V("DMS_BACKUP_RECENT_S", "Backups younger than this are kept, regardless of the retention rules."),
         V(
@@ -302,8 +305,7 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_EVENT_RETENTION_S", "How long the timelines of nodes are kept."),
         V(
             "DMS_AUDIT_KEPT_S",
-            "How long entries of the [audit log](../operating/monitoring.md#audit-log) "
-            "are kept.",
+            "How long entries of the [audit log](../operating/monitoring.md#audit-log) are kept.",
         ),
     ],
     "Other machines and sites": [
