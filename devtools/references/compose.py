@@ -25,7 +25,7 @@ services:
 | support | meaning |
 |---|---|
 | same | The field works as in Docker Compose, apart from what its note says. |
-| needs allowance | The field works once the machine's owner [allows](../operating/machines.md#allow-bind-mounts-devices-and-privileged-containers) it. |
+| needs allowance | The field works once the machine's owner [allows](../operating/machines.md) it. |
 | differs | The field works differently, and its note says how. |
 | ignored | The field has no effect, and `./dms deploy` warns about it. |"""
 

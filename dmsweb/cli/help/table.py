@@ -189,7 +189,7 @@ FEATURED_COMMANDS: Final = {
     },
     "Get machines": {
         "machines": "List your own and lent machines; pool with another site.",
-        "up": "Start a site on this machine.",
+        "up": "Start a site on this machine; dms demo also runs an example.",
         "login": "Use a site on another machine.",
         "doctor": "Check this machine, and show how to fix its problems.",
     },
@@ -211,6 +211,7 @@ ALIASES: Final = {
 _TAUGHT_SPELLINGS: Final = {
     **{command: f"{name} {command}" for name, noun in NOUNS.items() for command in noun.verbs.split()},
     **ALIASES,
+    "demo": "demo",  # the first screen teaches it beside `up`
 }
 
 

@@ -153,7 +153,7 @@ def _choose_executor(reported: Mapping[str, answers.ExecutorReport], *, was_runn
     raise Refusal(
         "no_executor",
         f"nothing can run here: {without}, and neither is a sandbox ({sandbox.get('detail') or 'no report'})",
-        hint=f"{step.rstrip('.')}; then run {before}{DMS} site demo again",
+        hint=f"{step.rstrip('.')}; then run {before}{DMS} demo again",
     )
 
 
