@@ -63,6 +63,14 @@ class Part(Leased):
 
     class Meta:
         constraints = [models.UniqueConstraint(fields=["deployment", "site"], name="one_part_a_site")]
+        indexes = [
+            # For beat and the sweep, which must not read the history. The condition is the opposite of `SETTLED`.
+            models.Index(
+                fields=["next_at"],
+                condition=~models.Q(state="ended", observed_generation__gte=models.F("generation")),
+                name="part_unsettled",
+            )
+        ]
 
     def __str__(self) -> str:
         return f"part of {self.site[-12:]} in {self.deployment}"
@@ -124,6 +132,9 @@ class Job(models.Model):
         max_length=500, blank=True, help_text="Why the plan of its network is refused."
     )
     next_at = models.DateTimeField(default=timezone.now, db_index=True, help_text="When it reports next.")
+
+    class Meta:
+        indexes = [models.Index(fields=["next_at"], condition=models.Q(over=False), name="job_open")]
 
     def __str__(self) -> str:
         return f"job {self.deployment_id[:8]} of {self.site[-12:]}"
