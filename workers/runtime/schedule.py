@@ -27,7 +27,6 @@ class Subject(Enum):
     OUTGOING = auto()
     # These belong to one node. The site has the subjects of all its nodes.
     ALLOCATIONS = auto()
-    VOLUMES = auto()
     ROUTERS = auto()
     SILENT_NODE = auto()
     DRAIN = auto()
@@ -103,6 +102,7 @@ NODE_SCHEDULE: dict[str, BeatEntry] = {
 }
 BEAT_SCHEDULE: Final = SITE_SCHEDULE | NODE_SCHEDULE
 # An entry rests while none of its subjects exists: it runs `sweep_rest_factor` times less often. The others never rest.
+# "disks" must not rest: it finds the folders that have no row yet, such as those of uploads.
 SUBJECTS: Final[Mapping[str, set[Subject]]] = {
     "nodes": {Subject.SILENT_NODE, Subject.DEPLOYMENTS, Subject.ALLOCATIONS},
     "schedules": {Subject.SCHEDULES},
@@ -125,7 +125,6 @@ SUBJECTS: Final[Mapping[str, set[Subject]]] = {
         Subject.DRAIN,
         Subject.LOST_EXECUTOR,
     },
-    "disks": {Subject.ALLOCATIONS, Subject.VOLUMES},
     "stats": {Subject.ALLOCATIONS, Subject.INTERRUPTIBLE_OFFER},
     "firewall": {Subject.ALLOCATIONS, Subject.ROUTERS, Subject.LOST_EXECUTOR, Subject.UNPROVED_FIREWALL},
     "meters": {Subject.ALLOCATIONS, Subject.REMOTE_WORK},

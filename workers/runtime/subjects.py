@@ -37,7 +37,7 @@ from deployments.rules import states
 from node.capability.rules.preferences import INTERRUPTIBLE
 from node.firewall.rules.standing import State as FirewallState
 from node.hosts.selectors import get_leader_node
-from node.models import Delivery, Node, Notice, Outgoing, Volume
+from node.models import Delivery, Node, Notice, Outgoing
 from node.workers.selectors import NODE_LOST_TIMEOUT
 from workers.runtime.schedule import Subject
 
@@ -110,7 +110,6 @@ def _build_query() -> QuerySet[Node, dict[str, Any]]:
         Subject.OUTGOING: Exists(Outgoing.objects.filter(state=Outgoing.State.WAITING)),
         Subject.ALLOCATIONS: Exists(Allocation.objects.filter(node=OuterRef("pk"), status__in=LIVE_STATUSES)),
         Subject.ROUTERS: Exists(Router.objects.filter(node=OuterRef("pk"))),
-        Subject.VOLUMES: Exists(Volume.objects.filter(node=OuterRef("pk"))),
     }
     times = ("last_seen_at", "left_at", "lost_at", "draining_at", "drained_at")
     columns = {subject.name: condition for subject, condition in conditions.items()}

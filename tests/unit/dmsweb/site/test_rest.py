@@ -11,11 +11,14 @@ import pytest
 from django.utils import timezone
 
 from capabilities.audit.services import seal_pending_entries
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
 from deployments import models as work
+from dmsweb.celery import app
 from dmsweb.home import Home
 from node import models as machine
 from node.firewall.rules.egress import FirewallVerification
+from node.wake import format_node_queue
 from node.workers import delay
 from node.workers.locks import try_lock_file
 from tests.unit.dmsweb.generated import rows_of_every_kind, sealed
@@ -23,9 +26,15 @@ from tests.unit.node.machines import make_node
 from workers.executors.base import ExecutorError
 from workers.network.firewall.firewall import FirewallFindings
 from workers.network.firewall.watch import FirewallWatch
-from workers.runtime.periodic import PAUSE_HEADER, SENT_HEADER, record_queue_deadline
+from workers.runtime.periodic import (
+    PAUSE_HEADER,
+    SENT_HEADER,
+    build_schedule_entries,
+    compute_rest_interval,
+    record_queue_deadline,
+)
 from workers.runtime.schedule import BEAT_SCHEDULE, SUBJECTS, Subject
-from workers.runtime.subjects import load_subjects
+from workers.runtime.subjects import _build_query, load_subjects
 
 
 def list_awake_sweeps(node: machine.Node) -> set[str]:
@@ -48,7 +57,7 @@ def test_history_is_no_subject_and_each_open_row_wakes_its_sweeps(
     work.Hook.objects.create(deployment=deployment, maker=alice).calls.create()
     machine.Notice.objects.create(to=alice, kind="failed")
     machine.Node.objects.update(last_seen_at=now + hour)
-    assert {"sweep", "disks", "stats"} <= list_awake_sweeps(people.node) - list_awake_sweeps(other)
+    assert {"sweep", "stats"} <= list_awake_sweeps(people.node) - list_awake_sweeps(other)
 
     seal_pending_entries()
     work.Router.objects.create(deployment=deployment, node=other, plan={})
@@ -64,7 +73,7 @@ def test_history_is_no_subject_and_each_open_row_wakes_its_sweeps(
         ),
         (work.DeploymentEvent, "at", now - hour, now, "sweep"),
         (work.DeploymentEvent, "untold", False, True, "news"),
-        (work.Allocation, "status", "completed", "pending", "sweep disks stats meters nodes firewall"),
+        (work.Allocation, "status", "completed", "pending", "sweep stats meters nodes firewall"),
         (work.Part, "state", "ended", "allocated", "sites remote-stats"),
         (work.Part, "observed_generation", 1, 0, "sites"),
         (work.Job, "over", True, False, "sites"),
@@ -80,7 +89,6 @@ def test_history_is_no_subject_and_each_open_row_wakes_its_sweeps(
         (machine.Notice, "routed", True, False, "notices"),
         (machine.Delivery, "state", "failed", "waiting", "notices"),
         (machine.Outgoing, "state", "undelivered", "waiting", "outgoing"),
-        (machine.Volume, "node", other, people.node, "disks"),
         (machine.Node, "last_seen_at", now + hour, now - timedelta(seconds=15), "nodes"),
         (machine.Node, "draining_at", None, now, "sweep"),
         (machine.Node, "executors", {}, {"docker": {"lost_at": now.isoformat()}}, "sweep"),
@@ -95,6 +103,27 @@ def test_history_is_no_subject_and_each_open_row_wakes_its_sweeps(
         model.objects.update(**{column: with_work})
         assert set(sweeps.split()) <= list_awake_sweeps(people.node), (model, column)
         model.objects.update(**{column: at_rest})
+
+
+def test_idle_node_keeps_looking_for_uploaded_folders(people):
+    entries = build_schedule_entries(app, [people.node.pk])
+    assert (
+        compute_rest_interval(entries[f"disks@{format_node_queue(people.node.pk)}"]) == NUMBERS.disk_check_s
+    )
+
+
+@pytest.mark.sqlite  # another database has another planner
+def test_subjects_are_found_without_reading_finished_work(db):
+    plan = _build_query().explain()
+    indexes = (
+        "deployment_in_status",
+        "deployment_events_newest",
+        "deployment_events_untold",
+        "allocation_on_node",
+        "part_unsettled",
+        "job_open",
+    )
+    assert [name for name in indexes if f"INDEX {name}" not in plan] == [], plan
 
 
 @pytest.mark.parametrize(("pause_s", "late"), [(None, False), (100, False), (5, True)])
