@@ -22,7 +22,7 @@ from dmsweb.client.transport import Transport
 from dmsweb.home import Home
 from tests.e2e.test_sleep import ATTENTIVE, sleeps
 from tests.e2e.test_ssh import SERVER, STAYS, Computer, commands_work, listens
-from tests.e2e.working import call, deploy, ensemble, onboard_when_free, reached, shut_down
+from tests.e2e.working import call, deploy, ensemble, leave_nothing, onboard_when_free, reached, shut_down
 from tests.support.services import free_port, wait_for
 from tests.support.site import running_site
 
@@ -37,6 +37,7 @@ def site():
         onboard_when_free(site)
         site.cli("user", "add", "gus", "--role", "deployer")
         yield site
+        leave_nothing(site)
 
 
 def start_deployment(site, name, **fields):
