@@ -296,4 +296,16 @@ class Migration(migrations.Migration):
                 max_length=9,
             ),
         ),
+        migrations.AddIndex(
+            model_name="job",
+            index=models.Index(fields=["next_at"], condition=models.Q(over=False), name="job_open"),
+        ),
+        migrations.AddIndex(
+            model_name="part",
+            index=models.Index(
+                fields=["next_at"],
+                condition=~models.Q(state="ended", observed_generation__gte=models.F("generation")),
+                name="part_unsettled",
+            ),
+        ),
     ]
