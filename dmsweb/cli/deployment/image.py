@@ -105,7 +105,9 @@ def _wait_for_pull(session: Session, response: answers.ImagePullResponse) -> Non
 
 
 @cli_command(
-    "delete", help="Delete an image that the site has pulled; refused while something uses it.", group=image
+    "delete",
+    help="Delete an image that the site has pulled or built; refused while it is in use.",
+    group=image,
 )
 @click.argument("name")
 @click.option("--node", default="", metavar="NAME", help="Node of the image, if several nodes have it.")

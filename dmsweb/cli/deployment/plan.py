@@ -39,7 +39,10 @@ from dmsweb.pages.wording.rules.inner_names import format_subject, hide_inner_na
 @click.option("--stop", is_flag=True, help="Shut down deployments with services; tasks always finish.")
 @click.option("--move", is_flag=True, help="Move services to other machines, with their volumes.")
 @click.option(
-    "--notice", type=Seconds(0), help="As --move, but stop what is still there after this time, such as 15m."
+    "--notice",
+    type=Seconds(0),
+    help="Move services, and stop all remaining work, including tasks, after this time, such as 15m. "
+    "Kept containers, such as compose services, are paused instead of moved.",
 )
 @click.option("--reason", default="", help="Reason that people see when the node refuses their work.")
 @click.option("--node", "named", default="", metavar="NAME", help="The same as NODE; default: the host node.")

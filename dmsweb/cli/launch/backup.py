@@ -79,7 +79,7 @@ def backup(session: Session, file: str, logs: bool, results: bool, overwrite: bo
 )
 @click.argument("file", metavar="FILE|ADDRESS")
 @click.option(
-    "--force", is_flag=True, help="Restore even if the home has a site, which is moved to a folder beside it."
+    "--force", is_flag=True, help="Restore even if the home has a site, which is moved to a subfolder."
 )
 @backup_credential_options
 @click.option("--list", "listing", is_flag=True, help="Only list the backups at ADDRESS.")
