@@ -308,4 +308,18 @@ class Migration(migrations.Migration):
                 name="part_unsettled",
             ),
         ),
+        migrations.AlterField(
+            model_name="webaddress",
+            name="access",
+            field=models.CharField(
+                choices=[
+                    ("login", "people who may use the deployment"),
+                    ("link", "anybody with the link"),
+                    ("everybody", "everybody"),
+                ],
+                default="login",
+                help_text="The people who may open it.",
+                max_length=10,
+            ),
+        ),
     ]

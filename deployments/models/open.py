@@ -11,7 +11,7 @@ from capabilities.models import Identity
 class Access(models.TextChoices):
     """The people who may open a web address."""
 
-    LOGIN = "login", "people who may see the deployment"
+    LOGIN = "login", "people who may use the deployment"
     LINK = "link", "anybody with the link"
     EVERYBODY = "everybody", "everybody"
 

@@ -112,7 +112,7 @@ class PublishRequest(PortNamed):
     access: Literal["login", "link", "everybody"] | None = Field(
         None,
         alias="Access",
-        description="The people who may open it: those who may see the deployment, anybody with a link, or everybody.",
+        description="The people who may open it: those who may use the deployment, anybody with a link, or everybody.",
     )
     link_for_s: float = Field(
         7 * 86_400.0, alias="LinkForS", gt=0, le=366 * 86_400.0, description="How long a new link is valid."

@@ -17,7 +17,7 @@ from dmsweb.proxy.rules.hosts import LOCAL, find_service_host
 
 PUBLISH: Final = "/dms/node/deployment/publish"
 ACCESS_DESCRIPTIONS = {
-    "login": "People who may see the deployment can open it, after a login.",
+    "login": "People who may use the deployment can open it, after a login.",
     "link": "Anybody with the link can open it.",
     "everybody": "Everybody can open it.",
 }
@@ -33,7 +33,7 @@ ACCESS_DESCRIPTIONS = {
     "--to",
     "access",
     type=click.Choice(list(ACCESS_DESCRIPTIONS)),
-    help="People with a login who may see the deployment, anybody with a new link, or everybody.",
+    help="People with a login who may use the deployment, anybody with a new link, or everybody.",
 )
 @click.option("--for", "for_s", type=Seconds(60), default="7d", help="How long a new link is valid.")
 @click.option("--domain", help="Give it a custom domain, whose DNS record points to the site; '' removes it.")
