@@ -34,7 +34,7 @@ from bench.turns import in_turns
 
 DISK_MIB = 64
 CONTAINERS = int(os.environ.get("DMS_BENCH_CONTAINERS", COUNT))
-# The pause before a measured stop, in which both finish the bookkeeping of their starts.
+# The pause before a stop, in which both finish the bookkeeping of their starts. Nomad may otherwise leave a container.
 SETTLE_S = 5.0
 # The label by which the containers of one round are known.
 MARK = "bench.round"
@@ -155,9 +155,10 @@ def measure(engine: docker.APIClient, work: Work, submit: Submit) -> float:
                 raise RuntimeError(
                     f"{work.name}: only {len(good)} of {count} containers have done their work"
                 )
+            if work.stop or (count > 1 and not work.short):
+                time.sleep(SETTLE_S)
             if work.stop:
                 stream = subscribe("die")
-                time.sleep(SETTLE_S)
                 begun = time.time()
         if work.stop:
             events = list(itertools.islice(stream, count))
