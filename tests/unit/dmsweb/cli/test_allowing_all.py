@@ -97,7 +97,7 @@ PATHS = st.text("ab '$", min_size=1, max_size=3).map(lambda text: f"/dev/{text}x
     )
 )
 def test_a_command_gives_what_is_needed_and_no_more(needed):
-    words = shlex.split(AllowanceHint(whom="").format_command(needed))[2:]
+    words = shlex.split(AllowanceHint(whom="").format_command(needed))[3:]
     found = {parse_allowance(name, path)[0] for name, path in parse_allowance_arguments(words)}
     assert found <= set(needed)
     assert all(has_allowance(found, one) for one in needed)
