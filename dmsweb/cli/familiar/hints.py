@@ -16,12 +16,12 @@ COMMAND_SYNONYMS = {
     **dict.fromkeys(("list", "port", "container"), "ps"),
     "attach": "exec",
     "describe": "show",
-    "events": "deployments get events",
+    "events": "get events",
     "info": "status",
     "kill": "stop",
     "port-forward": "forward",
     "remove": "delete",
-    "rmi": "machines image delete",
+    "rmi": "image delete",
     "rollout": "rollback",
     "settings": "site",
 }
@@ -70,5 +70,6 @@ def describe_unknown_command(group: str, word: str, commands: Iterable[str]) -> 
     close = [synonym] if synonym else get_close_matches(word, list(commands), n=1)
     if not close:
         return message
-    suggestion = close[0] if group else spell_command(close[0])
+    name, *rest = close[0].split()
+    suggestion = " ".join([name if group else spell_command(name), *rest])
     return f"{message}; did you mean {suggestion}?"

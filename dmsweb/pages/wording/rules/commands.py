@@ -114,6 +114,8 @@ PAGES: Final[Mapping[str, CommandPage | None]] = {
         "run",
         "template",
         "install",
+        "hand-over",
+        "storage",
     ),
 }
 
