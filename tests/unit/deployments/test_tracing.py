@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
@@ -38,6 +39,10 @@ def apm() -> Iterator[Collector]:
         TRACES.configure(LoggerConfig(apm_url=made.url, interval_s=1))
         yield made
         TRACES.configure(LoggerConfig())
+        # Without its collector, the exporter would keep connecting during later tests.
+        for thread in threading.enumerate():
+            if thread.name == "traces-end":
+                thread.join()
 
 
 def sent(apm: Collector) -> list[Span]:
