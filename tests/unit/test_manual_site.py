@@ -47,8 +47,8 @@ def test_each_page_has_the_words_that_it_has_in_help(built: Path) -> None:
 def test_the_search_knows_the_sections(built: Path) -> None:
     index = json.loads((built / "search" / "search_index.json").read_text("utf-8"))
     assert {one["location"]: one["title"] for one in index["docs"]}[
-        "reference/queue/#fair-turns"
-    ] == "Fair turns"
+        "reference/queue/#fair-share-and-priority"
+    ] == "Fair share and priority"
 
 
 def test_the_site_loads_nothing_from_another_host(built: Path) -> None:

@@ -64,9 +64,9 @@ def test_help_has_no_other_files(people: People, path: str) -> None:
 
 def test_the_search_leads_to_the_section_and_marks_the_word(people: People) -> None:
     bob = people.client("bob")
-    hits = bob.get("/help/", {"words": "Fair TURNS"}).text.partition('id="hits"')[2]
-    assert re.findall(r'href="([^"]+)"', hits)[0] == "/help/reference/queue/#fair-turns"
-    assert "<mark>turns</mark>" in hits
+    hits = bob.get("/help/", {"words": "Fair SHARE"}).text.partition('id="hits"')[2]
+    assert re.findall(r'href="([^"]+)"', hits)[0] == "/help/reference/queue/#fair-share-and-priority"
+    assert "<mark>share</mark>" in hits
     nothing = bob.get("/help/", {"words": "<b>xyzzy"}).text
     assert "Nothing has all of “&lt;b&gt;xyzzy”" in nothing
 
