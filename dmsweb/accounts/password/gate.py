@@ -48,7 +48,7 @@ class RefusalCounter:
         return count if 0 <= self._clock() - refused_at < MINUTE_S else 0
 
     def record_refusal(self, key: str) -> None:
-        """Count one more."""
+        """Add a refusal to the count of an address."""
         self._counts.put(key, (self.count_refusals(key) + 1, self._clock()))
 
 
@@ -73,18 +73,20 @@ class PasswordCheckQueue:
         """Take a place; return the seconds until the attempt may begin, or None if there is no place."""
         key = compute_rate_limit_key(address)
         is_flooding = self._refusals.count_refusals(key) >= self._refusals_max
-        wait_s = await self._take_place(key) if not is_flooding or await self._take_flood_turn() else None
+        wait_s = None
+        if not is_flooding or await self._spend_flood_token():
+            wait_s = await self._enter_queue(key)
         if wait_s is None:
             self._refusals.record_refusal(key)
         return wait_s
 
-    async def _take_flood_turn(self) -> bool:
+    async def _spend_flood_token(self) -> bool:
         async with self._lock:
             if self._flood_pace.estimate_remaining() < 1:
                 return False
             return await asyncio.to_thread(self._flood_pace.spend, needs=1) is not None
 
-    async def _take_place(self, key: str) -> float | None:
+    async def _enter_queue(self, key: str) -> float | None:
         async with self._lock:
             used = min(1.0, 1 - self._addresses.estimate_remaining(key) / self._addresses.burst)
             places = math.ceil(self._max_slots * (1 - RESERVED_FRACTION * used))
