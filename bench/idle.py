@@ -27,9 +27,11 @@ ALONE_BAR, POOLED_BAR, MEMORY_BAR = 0.33, 0.5, 0.85
 
 def run() -> list[Result]:
     """Measure both sites; the floor is the release."""
-    from bench.release import prepare_sites  # it imports this module
+    # Both import this module.
+    from bench.nomad import chosen
+    from bench.release import prepare_sites
 
-    figures = os.environ.get("DMS_BENCH_FIGURES", "idle-memory,idle-alone,idle-pooled").split(",")
+    figures = chosen(os.environ.get("DMS_BENCH_FIGURES", ""), ("idle-memory", "idle-alone", "idle-pooled"))
     results = []
     with prepare_sites() as sites, ExitStack() as running:
         _enable_libp2p(sites[1])
