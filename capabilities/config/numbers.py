@@ -436,12 +436,12 @@ class Numbers(BidNumbers):
     commit_sweep_s: float = 60.0
     # The state of a card. A video keeps a card at its lowest clocks half busy.
     gpu_owner_percent: float = 70.0
-    gpu_reclaim_percent: float = (
-        25.0  # lower than that, as a game beside a training gets only a part of the card
-    )
+    # Lower than that, because a game beside a training gets only a part of the card.
+    gpu_reclaim_percent: float = 25.0
     gpu_reclaim_after_s: float = 30.0  # guests leave a card that its owner has used for so long
     gpu_reclaim_quiet_s: float = 900.0  # and may return after so long without such use
     gpu_desktop_bytes: int = 3 << 30
+    gpu_driver_timeout_s: float = 30.0  # without persistence mode, each card takes seconds to initialise
     gpu_recheck_s: float = 60.0
     gpu_unoffered_sample_s: float = 600.0
     # GPUs that an allocation holds and does not use.

@@ -24,6 +24,7 @@ from node.capability.rules import benchmark
 from node.capability.rules.benchmark import BenchmarkOutputError, Figure, build_benchmark_figure
 from node.workers.stopping import raise_if_stopping
 from workers.probes import gpu_copies
+from workers.probes.gpu_driver import DriverError, call_driver
 
 logger = logging.getLogger(__name__)
 Figures = dict[str, Figure]
@@ -276,7 +277,9 @@ def _measure_gpu(duration_s: float, library: Any = None) -> Figures:
     """
     library = library or import_module("pynvml")
     try:
-        library.nvmlInit()
+        call_driver(library.nvmlInit)
+    except DriverError as error:
+        return {"gpu_memory": {"error": str(error)}}
     except library.NVMLError:
         return {}
     try:

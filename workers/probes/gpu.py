@@ -15,6 +15,7 @@ from node.machine.rules.gpus import NVIDIA, Gpu, get_gpu_root, normalize_pci_add
 from node.machine.rules.hardware import GpuUse
 from workers.probes import gpu_nvidia
 from workers.probes.cgroup import read_kernel_file
+from workers.probes.gpu_driver import DriverError
 from workers.probes.gpu_sysfs import read_sysfs_gpus
 
 logger = logging.getLogger(__name__)
@@ -41,7 +42,7 @@ def read_gpus(library: Any = None, drm: Path | None = None) -> GpuReading:
     try:
         # Loaded late, because most processes never need it.
         uses, card_problems = gpu_nvidia.read_nvidia_gpus(library or import_module("pynvml"))
-    except gpu_nvidia.DriverError as error:
+    except DriverError as error:
         driver_problem = str(error)
     except Exception as error:
         logger.exception("detecting NVIDIA GPUs")

@@ -18,15 +18,12 @@ import psutil
 from node.machine.rules.gpus import NVIDIA, Gpu, GpuTraits
 from node.machine.rules.hardware import GpuUse
 from workers.probes.cgroup import read_kernel_file
+from workers.probes.gpu_driver import DriverError, call_driver
 
 VERSION_MISMATCH: Final = 18  # NVML_ERROR_LIB_RM_VERSION_MISMATCH
 NEEDS_RESTART: Final = "the NVIDIA driver was updated, and works only after a restart of the machine"
 LOAD_WINDOW_S: Final = 10
 _DELETED_LIBRARY: Final = re.compile(r" (/\S*/libnvidia-ml\.so\S*) \(deleted\)")
-
-
-class DriverError(Exception):
-    """The driver is installed, but does not work."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +36,18 @@ class GpuProcess:
 
 def read_nvidia_gpus(library: Any) -> tuple[list[GpuUse], dict[int, str]]:
     """Return the GPUs that answer, and the problems of the others by their indexes. Raise DriverError."""
+    return call_driver(lambda: _query_gpus(library))
+
+
+def read_gpu_processes(library: Any) -> dict[str, dict[int, GpuProcess]]:
+    """Return the processes by GPU (its UUID) and process id. A GPU that does not list them is left out."""
+    try:
+        return call_driver(lambda: _query_processes(library))
+    except DriverError:
+        return {}
+
+
+def _query_gpus(library: Any) -> tuple[list[GpuUse], dict[int, str]]:
     uses, problems = list[GpuUse](), dict[int, str]()
     with _open_driver(library) as count:
         if count and _was_library_replaced():
@@ -49,10 +58,9 @@ def read_nvidia_gpus(library: Any) -> tuple[list[GpuUse], dict[int, str]]:
     return uses, problems
 
 
-def read_gpu_processes(library: Any) -> dict[str, dict[int, GpuProcess]]:
-    """Return the processes by GPU (its UUID) and process id. A GPU that does not list them is left out."""
+def _query_processes(library: Any) -> dict[str, dict[int, GpuProcess]]:
     by_gpu = {}
-    with suppress(DriverError), _open_driver(library) as count:
+    with _open_driver(library) as count:
         for _, handle, _ in _list_devices(library, count, {}):
             with suppress(library.NVMLError):
                 loads = _read_process_loads(library, handle)
