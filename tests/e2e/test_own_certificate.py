@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 from tests.e2e.working import ensemble, onboard_when_free
-from tests.support.services import wait_for
+from tests.support.services import free_port, wait_for
 from tests.support.site import running_site
 
 pytestmark = pytest.mark.xdist_group("two_sites")
@@ -44,6 +44,23 @@ def test_sites_with_their_own_certificates_join_and_a_changed_one_counts_with_a_
         b.up()
         # Whoever starts says hello with its newest record; then the new certificate is the one that counts.
         wait_for(lambda: not b.json("peers", "ping", did, check=False).get("Error"), timeout_s=90)
+
+
+@pytest.mark.timeout(600)
+def test_connect_finds_a_pinned_site_after_both_addresses_have_changed():
+    https_only = TLS | {"DMS_P2P": "off"}
+    with running_site(https_only) as a, running_site(https_only) as b:
+        b.cli("join", a.json("invite")["Link"], "--yes")
+        for site in (a, b):
+            site.cli("down")
+        for site in (a, b):
+            site.up("--port", str(free_port()))
+        assert b.json("peers", "ping", str(a.document["did"]), check=False)["Error"]
+
+        b.cli("peers", "connect", a.url)
+
+        for site, other in ((a, b), (b, a)):
+            assert site.json("peers", "ping", str(other.document["did"]))["RTT"] > 0
 
 
 @pytest.mark.timeout(600)

@@ -19,6 +19,7 @@ from node.peers.services.sending import (
     build_peer_destination,
     invoke_peer,
     resolve_peer_destination,
+    resolve_site_url,
 )
 
 
@@ -35,7 +36,12 @@ def connect_to_site(text: str) -> ConnectionResult:
 
     Unreachable names the step that failed, RefusedThere means that the site refuses, Refusal that `text` names no site.
     """
-    to = resolve_peer_destination(text)
+    try:
+        to = resolve_peer_destination(text)
+    except Unreachable as error:
+        if error.step != "tls" or (moved := _find_moved_site(text)) is None:
+            raise
+        to = moved
     if to.is_own_site:
         raise Refusal("own_site", "this is the site itself", status=409)
     if to.peer is None:
@@ -45,6 +51,20 @@ def connect_to_site(text: str) -> ConnectionResult:
         return ConnectionResult(response.did, response.rtt_ms)
     greeting = hello.greet_peer(to.peer, to)
     return ConnectionResult(greeting.did, greeting.rtt_ms)
+
+
+def _find_moved_site(url: str) -> Destination | None:
+    """Return the known site whose self-signed certificate is served at a new address.
+
+    Only a hello may go there. Any other message for this address is meant for the owner of its name.
+    """
+    for pin in {peer.pin for peer in Peer.objects.exclude(record=None) if peer.pin}:
+        try:
+            return resolve_site_url(url, pin)
+        except Unreachable as error:
+            if error.step != "tls":
+                raise
+    return None
 
 
 def send_introduction(to: Destination) -> PeerResponse:

@@ -86,7 +86,7 @@ def resolve_peer_destination(text: str) -> Destination:
     Refusal when it names no site; Unreachable when no address of the site is known.
     """
     if text.startswith(("http://", "https://")):
-        return _resolve_url(text)
+        return resolve_site_url(text)
     if is_multiaddr(text):
         return _resolve_multiaddr(text)
     try:
@@ -140,11 +140,13 @@ def build_peer_destination(peer: Peer, handle: Handle | None = None) -> Destinat
     return Destination(handle or Handle.from_did(peer.did), tuple(ordered), peer)
 
 
-def _resolve_url(text: str) -> Destination:
+def resolve_site_url(text: str, pin: str = "") -> Destination:
+    """Return the site at an address. Without a `pin`, expect the certificate of the peer that is known there."""
     address = validate_site_url(text, allow_http=True)
-    known_peer = next((peer for peer in Peer.objects.exclude(record=None) if address in peer.addresses), None)
+    if not pin:
+        pin = next((peer.pin for peer in Peer.objects.exclude(record=None) if address in peer.addresses), "")
     response = get_transport(address).handle(
-        append_certificate_pin(address, known_peer.pin if known_peer else ""), NUMBERS.peer_connect_timeout_s
+        append_certificate_pin(address, pin), NUMBERS.peer_connect_timeout_s
     )
     try:
         handle = Handle.parse(json.loads(response))
