@@ -15,3 +15,4 @@ CLIENT_ONLY: Final = ROOT.name == "_bundled"
 INSTALLED: Final = CLIENT_ONLY or ROOT.name == "_rooms"
 DMS: Final = "dms" if INSTALLED else "./dms"
 MANAGE: Final = "python manage.py"
+DEFAULT_PORT: Final = 8765

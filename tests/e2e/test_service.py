@@ -290,6 +290,7 @@ def test_that_site_moves_to_postgresql_when_others_are_to_join(alone):
     assert _rows(alone) == before
     assert only_container(alone) == container
     assert alone.run("ls", "/var/lib/dms/db").stdout.split() == ["migrated.json", "postgresql"]
+    assert alone.address in json.loads(source(alone, "install", "--json").stdout)["url"]
 
 
 def test_without_root_or_systemd_it_says_what_is_missing():

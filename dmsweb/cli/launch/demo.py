@@ -16,7 +16,7 @@ from typing import TypedDict
 
 import click
 
-from capabilities.rules.product import DMS, ROOT
+from capabilities.rules.product import DEFAULT_PORT, DMS, ROOT
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
 from deployments.spec.formats.answers import Reason
@@ -24,7 +24,7 @@ from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.show import print_suggested_action
 from dmsweb.cli.deployment.waiting import wait_for_deployment
-from dmsweb.cli.launch.site import DEFAULT_PORT, read_port_variable
+from dmsweb.cli.launch.site import read_port_variable
 from dmsweb.client import answers
 from dmsweb.launch import control, p2p_packages
 from dmsweb.launch.environment import get_venv_folder

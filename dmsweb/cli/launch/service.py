@@ -7,7 +7,7 @@ from typing import IO, Any
 import click
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.product import DMS
+from capabilities.rules.product import DEFAULT_PORT, DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import confirm_warnings, show_warnings
 from dmsweb.cli.common.output import Output
@@ -34,7 +34,9 @@ from dmsweb.cli.common.session import Session, cli_command
     help="With --address: a file with the URL of a PostgreSQL to use, in place of one on this machine.",
 )
 @click.option(
-    "--port", type=click.IntRange(1, 65535), default=8765, show_default=True, help="Port of the site."
+    "--port",
+    type=click.IntRange(1, 65535),
+    help=f"Port of the site; default: the installed one, or {DEFAULT_PORT}.",
 )
 @click.option(
     "--join",
@@ -47,7 +49,7 @@ from dmsweb.cli.common.session import Session, cli_command
     "--node", default="", metavar="NAME", help="With --join: name of the node; default: the host name."
 )
 def install(
-    session: Session, address: str, database: IO[str] | None, port: int, link: str, node: str
+    session: Session, address: str, database: IO[str] | None, port: int | None, link: str, node: str
 ) -> None:
     """Install the service, wait until it is ready, and show how to go on."""
     from dmsweb.launch.service.installation import InstallOptions, install

@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.product import DMS, INSTALLED, ROOT
+from capabilities.rules.product import DEFAULT_PORT, DMS, INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
@@ -31,7 +31,6 @@ from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
 from node.pages.rules.formats import format_time_span
 
-DEFAULT_PORT = 8765
 SITE_NAME = "DMS_SITE_NAME"
 # The members of a benchmark's result, with the headings that people see.
 BENCH_COLUMNS = {

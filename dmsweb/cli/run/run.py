@@ -208,7 +208,10 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     help="Fail if it has not started after this many seconds; default: 600.",
 )
 @click.option(
-    "--timeout", type=Seconds(0), default=None, help="Seconds after which it is shut down, with exit code 3."
+    "--timeout",
+    type=Seconds(0),
+    default=None,
+    help="Seconds after which it is shut down, with exit code 3. Not with --detach.",
 )
 @click.option(
     "--stop-timeout",

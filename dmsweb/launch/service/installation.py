@@ -9,10 +9,11 @@ import socket
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from capabilities.rules.product import DMS, INSTALLED
+from capabilities.rules.product import DEFAULT_PORT, DMS, INSTALLED
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch import affected_work, control, site_addresses
 from dmsweb.launch.assets import update_static_assets
@@ -38,7 +39,7 @@ class InstallOptions:
     """The options of an installation. `address`: where other machines reach this one; `link` invites it to a site."""
 
     address: str = ""
-    port: int = 8765
+    port: int | None = None
     link: str = ""
     node: str = ""
     # The URL of a PostgreSQL that the site uses in place of one on this machine.
@@ -53,13 +54,12 @@ def install(options: InstallOptions, report: Callable[[str], None]) -> dict[str,
     if options.link:
         return _install_worker_node(options, folder, report)
     settings = {**(places.read_settings() or unit.read_environment()), "DMS_HOME": str(places.HOME.root)}
-    arguments = ["up", "--port", str(options.port)]
     if options.address:
         settings["DATABASE_URL"] = _ensure_database(options, settings, report)
         settings["DMS_BROKER_LISTEN"] = f"{options.address}:{BROKER_PORT}"
         if "DMS_PUBLIC_URL" not in settings:
             settings["DMS_TLS"] = "self"
-        arguments += ["--bind", options.address]
+    arguments = _build_site_arguments(options, settings)
     change.apply(change.DesiredService(folder, arguments, "site", settings), report)
     _install_command_and_publish(settings, report)
     status = control.read_site_status(places.HOME)
@@ -69,6 +69,17 @@ def install(options: InstallOptions, report: Callable[[str], None]) -> dict[str,
         "release": folder.name,
         **_describe_missing_docker(),
     }
+
+
+def _build_site_arguments(options: InstallOptions, settings: Mapping[str, str]) -> list[str]:
+    """Return the service's command line. An option that is left out keeps its installed value."""
+    installed = dict(pairwise(unit.read_arguments()))
+    arguments = ["up", "--port", str(options.port or installed.get("--port", DEFAULT_PORT))]
+    address = options.address or installed.get("--bind")
+    # Without this setting, the address is from a hand-written unit, and `install` has not set up TLS for it.
+    if address and "DMS_BROKER_LISTEN" in settings:
+        arguments += ["--bind", address]
+    return arguments
 
 
 def _ensure_database(
@@ -95,9 +106,8 @@ def _ensure_database(
 def upgrade(report: Callable[[str], None]) -> dict[str, Any]:
     """Bring the installed service to the release of this command. Its other machines follow by themselves."""
     _require_root_and_systemd()
-    text = places.UNIT.read_text() if places.UNIT.exists() else ""
-    line = next((line for line in text.splitlines() if line.startswith("ExecStart=")), "")
-    if not line or release.find_current() is None:
+    arguments = unit.read_arguments()
+    if not arguments or release.find_current() is None:
         raise Refusal(
             "not_installed", "no service is installed here", status=404, hint=f"sudo {DMS} site install"
         )
@@ -109,7 +119,6 @@ def upgrade(report: Callable[[str], None]) -> dict[str, Any]:
             status=409,
             hint="first install the new package, or update the checkout, and run the command from there",
         )
-    arguments = line.split()[1:]
     settings = places.read_settings()
     change.apply(
         change.DesiredService(

@@ -90,6 +90,13 @@ def render_unit(arguments: Sequence[str], description: str) -> str:
     )
 
 
+def read_arguments() -> list[str]:
+    """Return the arguments of the installed unit's command, or none if there is no unit."""
+    text = places.UNIT.read_text() if places.UNIT.exists() else ""
+    command = next((line for line in text.splitlines() if line.startswith("ExecStart=")), "")
+    return command.split()[1:]
+
+
 def read_environment() -> dict[str, str]:
     """Return the site's variables in a unit that somebody wrote by hand; it may name a database."""
     pairs = shlex.split(_read_property("Environment")) if places.UNIT.exists() else []

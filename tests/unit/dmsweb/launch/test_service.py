@@ -69,6 +69,26 @@ def test_a_failed_first_installation_keeps_only_a_database_that_it_has_reached(h
     assert ("DATABASE_URL" in places.read_settings()) is reached
 
 
+@pytest.mark.parametrize(
+    ("installed", "options", "expected"),
+    [
+        ("", {}, "up --port 8765"),
+        ("up --port 9000", {"address": "10.0.0.5"}, "up --port 9000 --bind 10.0.0.5"),
+        ("up --port 9000 --bind 10.0.0.5", {}, "up --port 9000 --bind 10.0.0.5"),
+        ("up --port 9000 --bind 10.0.0.5", {"port": 8765}, "up --port 8765 --bind 10.0.0.5"),
+        ("up --port 9000 --bind 10.0.0.5", {"address": "10.0.0.6"}, "up --port 9000 --bind 10.0.0.6"),
+    ],
+)
+def test_installing_again_keeps_the_options_that_are_left_out(home, installed, options, expected):
+    if installed:
+        places.UNIT.write_text(f"[Service]\nExecStartPre=-+python --port 1\nExecStart=dms {installed}\n")
+    settings = {"DMS_BROKER_LISTEN": "10.0.0.5:6379"}
+    assert (
+        installation._build_site_arguments(installation.InstallOptions(**options), settings)
+        == expected.split()
+    )
+
+
 def test_a_site_with_postgresql_joins_no_other(home):
     home.path("run", "last.json").write_text('{"port": 8765}')
     with pytest.raises(Refusal, match="has the data of a site"):
