@@ -54,6 +54,13 @@ def test_each_line_comes_back_in_a_folder_and_one_command_repeats_the_failed_one
     assert site.json("array", "list")["Arrays"] == []
 
 
+def test_rm_deletes_the_array_after_its_output_is_saved(site: Site, tmp_path: Path) -> None:
+    options = ("--array", "1-2", "--rm", "--name", "removed", "--into", str(tmp_path), *SMALL)
+    site.cli("run", *options, IMAGE, "sh", "-c", "echo $DMS_ARRAY_INDEX")
+    assert [(tmp_path / index / "stdout.log").read_text() for index in "12"] == ["1\n", "2\n"]
+    assert "removed" not in site.cli("array", "list").stdout
+
+
 def test_the_timeout_of_run_cancels_the_array(site: Site, tmp_path: Path) -> None:
     options = ("--array", "0-49%1", "--timeout", "0.5", "--into", str(tmp_path), *SMALL)
     script = "trap exit TERM; sleep 60 & wait"
