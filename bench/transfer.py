@@ -22,6 +22,7 @@ from pathlib import Path
 import psutil
 
 from bench.idle import _processes
+from bench.nomad import chosen
 from bench.result import Result
 from bench.site import BenchSite
 from bench.travel import warm_page_cache
@@ -120,6 +121,7 @@ def _time_start(site: BenchSite, lender: BenchSite, mount: dict[str, str]) -> tu
 def run() -> list[Result]:
     """Measure each kind once, after a small upload that loads the code of both sites."""
     os.environ.update(TRANSPORTS[os.environ.get("DMS_BENCH_TRANSPORT", "https")])
+    figures = chosen(os.environ.get("DMS_BENCH_FIGURES", ""), ("transfer-upload", "transfer-dataset"))
     results = []
     with (
         tempfile.TemporaryDirectory(prefix="dms-bench-transfer-") as name,
@@ -136,7 +138,7 @@ def run() -> list[Result]:
         _write_files(Path(name, "first"), 2)
         _time_start(site, lender, _store_upload(site, Path(name, "first")))
         for kind, store_files in (("upload", _store_upload), ("dataset", _store_dataset)):
-            if kind not in os.environ.get("DMS_BENCH_FIGURES", kind):
+            if f"transfer-{kind}" not in figures:
                 continue
             _write_files(folder := Path(name, kind), SIZE_MIB)
             mount = store_files(site, folder)
