@@ -27,6 +27,7 @@ from deployments.operations.change.services import apply_version_change, build_v
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.workload.model import KEEP, UNNAMED
+from node.machine.rules.ports import OWN_SITE
 from tests.integration.turns import Site, container, row, site
 from tests.support import runner as run
 from tests.support import versions
@@ -136,6 +137,9 @@ class Shop:
 
 @pytest.fixture
 def shop(site: Site, docker_client: DockerClient) -> Shop:
+    # The visitors open thousands of connections, and each holds a local port from 32768 upwards for a minute.
+    site.node.preferences[OWN_SITE] = "1024-32767"
+    site.node.save(update_fields=["preferences"])
     return Shop(site, docker_client)
 
 
