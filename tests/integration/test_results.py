@@ -121,7 +121,7 @@ def test_an_ensemble_takes_a_folder_along_and_says_where_its_results_are(idle: B
     file.write_text(json.dumps({"allocations": {"job": job}, "nodes": {"here": {"allocations": ["job"]}}}))
     assert one.cli("validate", str(file)).returncode == 0
     said = one.cli("deploy", "-f", str(file), "--wait").stderr
-    found = re.search(r"results: \S+ cp (\S+:/srv/project/out) \.", said)
+    found = re.search(r"results: \S+ deployments cp (\S+:/srv/project/out) \.", said)
     assert found, said
     one.cli("cp", found[1], str(tmp_path / "back"))
     assert (tmp_path / "back" / "a.txt").read_text() == "from the folder"
