@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import logging
+import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -40,6 +40,11 @@ class Rig:
     app: Celery
     redis: Redis
     now: float = 1_000.0
+    suspended_s: float = 0.0
+
+    def read_clock(self, clock: int) -> float:
+        """Read one of Linux's clocks. Only the boot clock runs during a suspend."""
+        return self.now + (self.suspended_s if clock == time.CLOCK_BOOTTIME else 0.0)
 
     def beat(self) -> beat.Scheduler:
         return beat.Scheduler(app=self.app)
@@ -71,7 +76,7 @@ def unserved(tmp_path: Path, settings: Any, monkeypatch: pytest.MonkeyPatch) -> 
             "node": every("node", 5, EACH_NODE),
         }
         rig = Rig(app, Redis.from_url(settings.REDIS_URL))
-        monkeypatch.setattr(beat, "time", SimpleNamespace(monotonic=lambda: rig.now))
+        monkeypatch.setattr(time, "clock_gettime", rig.read_clock)
         with closing(rig.redis):
             yield rig
 
@@ -144,6 +149,20 @@ def test_next_message_follows_within_the_announced_pause(rig: Rig) -> None:
     for pause_s in (5, 100, 100):
         assert [message[PAUSE_HEADER] for message in rig.take(queue)] == [pause_s]
         rig.run(pause_s + 1, scheduler, read=False)
+
+
+def test_overdue_tasks_run_once_right_after_a_suspend(rig: Rig) -> None:
+    rig.app.conf.beat_schedule = {
+        "hooks": every("resting", 5, "monitor"),
+        "hourly": every("hourly", 3_600, "monitor"),
+        "daily": every("daily", 86_400, "monitor"),
+    }
+    scheduler = rig.beat()
+    assert rig.run(20, scheduler) == {("monitor", "resting"): 1}
+
+    rig.suspended_s = 8 * 3_600
+    assert rig.run(NUMBERS.beat_look_s, scheduler) == {("monitor", "resting"): 1, ("monitor", "hourly"): 1}
+    assert rig.run(20, scheduler) == {}
 
 
 def test_broker_outage_ends_a_rest(unserved: Rig, tmp_path: Path) -> None:

@@ -11,7 +11,6 @@ import json
 import logging
 import math
 import os
-import time
 from contextlib import suppress
 from typing import Any, Final
 from uuid import UUID
@@ -25,6 +24,7 @@ from redis import RedisError
 
 from capabilities.config.numbers import NUMBERS
 from node.broker import create_redis_client
+from node.hosts.rules.lease import read_boot_clock_s
 from node.periodic.lease import BeatLease
 from node.wake import parse_queue_node_id
 from workers.runtime.periodic import (
@@ -59,7 +59,7 @@ class Scheduler(beat.Scheduler):
 
     An entry that is sent without a subject rests afterwards. It stays due, so the first look that finds one sends it.
 
-    It counts on the monotonic clock, so that a clock which is set back stops no sweep. It catches up on nothing.
+    It counts on the boot clock, which nobody sets back, and which runs during a suspend. An overdue entry is sent once.
     No message expires, because a busy worker would then run nothing. Instead an entry has at most one in its queue.
     """
 
@@ -86,7 +86,7 @@ class Scheduler(beat.Scheduler):
         """Send what is due, and return the seconds until the next tick."""
         if self.worker not in (0, os.getppid()):
             raise SystemExit  # the worker was killed
-        now = time.monotonic()
+        now = read_boot_clock_s()
         if now >= self._refresh_at:
             self._refresh_at = now + NUMBERS.beat_look_s
             self._leased_until = now + NUMBERS.beat_lease_s if self._refresh_lease_and_nodes(now) else 0.0
@@ -96,7 +96,7 @@ class Scheduler(beat.Scheduler):
                 due = self._due[name] = now + _compute_delay_s(self.schedule[name])
             if due > now:
                 next_at = min(next_at, due)
-        return min(self.max_interval or math.inf, max(0.0, next_at - time.monotonic()))
+        return min(self.max_interval or math.inf, max(0.0, next_at - read_boot_clock_s()))
 
     def close(self) -> None:
         """Give up the lease."""
@@ -173,7 +173,7 @@ class Scheduler(beat.Scheduler):
 
     def _send(self, entry: beat.ScheduleEntry) -> bool:
         """Send an entry unless its last message still waits. Return False without the lease or the broker."""
-        if time.monotonic() >= self._leased_until:
+        if read_boot_clock_s() >= self._leased_until:
             return False
         rest_s = compute_rest_interval(entry) if self._may_rest(entry) else 0.0
         try:
@@ -190,7 +190,7 @@ class Scheduler(beat.Scheduler):
                 self.logger.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)
                 self.apply_async(entry, advance=False)
                 if rest_s:
-                    self._resting_until[str(entry.name)] = time.monotonic() + rest_s
+                    self._resting_until[str(entry.name)] = read_boot_clock_s() + rest_s
         except (RedisError, beat.SchedulingError) as error:
             self._leased_until = 0.0
             self._log_state("waits for the broker", error)
