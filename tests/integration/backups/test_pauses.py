@@ -15,6 +15,7 @@ from pathlib import Path
 import psutil
 import pytest
 from docker import APIClient
+from docker.errors import APIError
 from docker.models.containers import Container
 
 from capabilities.config.numbers import NUMBERS
@@ -30,6 +31,7 @@ from workers.executors.docker.hooks import backup_pause, exec_lock
 from workers.executors.docker.hooks.backup_pause import BackupPause, release_orphaned_pauses, was_paused_since
 from workers.images import base
 
+FREEZE_ERROR = "OCI runtime pause failed: unable to freeze: unknown"
 HOLDS = """import pathlib, sys
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hooks.backup_pause import BackupPause
@@ -143,3 +145,34 @@ def test_pause_is_refused_while_a_command_is_still_starting(
     assert state(container) == "running"
     assert not was_paused_since(tmp_path, "x-1", time.time() + 1)
     container.restart(timeout=0)
+
+
+@pytest.fixture
+def pause_errors(monkeypatch):
+    """The errors with which the engine answers the next pauses. A real freeze fails only by chance."""
+    errors, pause = [], APIClient.pause
+
+    def fail_or_pause(api, container):
+        if errors:
+            raise APIError("500 Server Error", explanation=errors.pop())
+        pause(api, container)
+
+    monkeypatch.setattr(APIClient, "pause", fail_or_pause)
+    monkeypatch.setattr(backup_pause, "FREEZE_RETRY_S", 0)
+    return errors
+
+
+def test_failed_freeze_is_retried(container, tmp_path, pause_errors):
+    pause_errors += [FREEZE_ERROR] * 2
+    with closing(BackupPause(Engine(), container.id, tmp_path, "x-1")):
+        assert state(container) == "paused"
+    assert state(container) == "running"
+
+
+@pytest.mark.parametrize("errors", [[FREEZE_ERROR] * 100, ["cgroups are not supported"]])
+def test_pause_fails_if_retries_cannot_help(container, tmp_path, pause_errors, errors):
+    pause_errors += errors
+    with pytest.raises(ExecutorError, match=errors[0]):
+        BackupPause(Engine(), container.id, tmp_path, "x-1")
+    assert state(container) == "running"
+    assert not was_paused_since(tmp_path, "x-1", time.time() + 1)

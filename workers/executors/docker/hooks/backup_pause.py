@@ -20,7 +20,7 @@ from docker.errors import APIError
 from capabilities.config.numbers import NUMBERS
 from node.workers.locks import try_lock_file
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import Engine
+from workers.executors.docker.engine import Engine, describe_api_error
 from workers.executors.docker.hooks.exec_lock import ExecLock
 
 # A line means that the pause is over. Without one, the input has ended because its writer was killed.
@@ -29,6 +29,8 @@ UNPAUSE: Final = "import docker, sys; docker.from_env().api.unpause(sys.argv[1])
 # The mark of an ended pause stays for longer than a health check can take.
 OVER: Final = ".over"
 OVER_KEPT_S: Final = 86_400
+FREEZE_ATTEMPTS: Final = 5
+FREEZE_RETRY_S: Final = 0.5
 
 
 class BackupPause:
@@ -65,7 +67,7 @@ class BackupPause:
                 engine.translate_errors("pausing the container"),
                 ExecLock(home, execution_id).hold_for_pause(engine, container),
             ):
-                engine.client().pause(container)
+                _pause_with_retries(engine, container)
         except (ExecutorError, OSError):
             self._unpause()
             raise
@@ -117,6 +119,19 @@ class BackupPause:
 
 def _get_marker_folder(home: Path) -> Path:
     return home / "work" / "paused"
+
+
+def _pause_with_retries(engine: Engine, container: str) -> None:
+    """Pause a container. On a busy machine with cgroup v1, runc may give up, thaw it, and expect a retry."""
+    for attempt in range(1, FREEZE_ATTEMPTS + 1):
+        try:
+            engine.client().pause(container)
+        except APIError as error:
+            if attempt == FREEZE_ATTEMPTS or "unable to freeze" not in describe_api_error(error):
+                raise
+            time.sleep(FREEZE_RETRY_S)
+        else:
+            return
 
 
 def _try_unpause(engine: Engine, container: str, mark: Path) -> bool:
