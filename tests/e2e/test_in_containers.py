@@ -177,8 +177,8 @@ def test_postgresql_and_redis_have_no_network(stack: Stack) -> None:
 
 def test_the_worker_sees_when_the_engine_began(stack: Stack) -> None:
     ask = (
-        f"import dmsweb; from {find_engine_start_time.__module__} import engine_began; "
-        f"print(engine_began('{ENGINE}'))"
+        f"import dmsweb; from {find_engine_start_time.__module__} import {find_engine_start_time.__name__} as find; "
+        f"print(find('{ENGINE}'))"
     )
     inside = datetime.fromisoformat(stack.compose("exec", "-T", "worker", "python", "-c", ask).strip())
     assert abs(inside - find_engine_start_time(f"unix://{stack.variables['DOCKER_SOCKET']}")) < timedelta(
