@@ -398,7 +398,8 @@ SEE: deployments/<str:pk>/hook/
 MANAGE: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 OWNER: /dms/node/deployment/run
 OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/reservations/ api/v1/secrets/
-OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/ deployments/new/
+OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/
+SEE: deployments/new/
 OWNER: volumes/new/ volumes/upload/ volumes/download/
 ACTED: api/v1/audit/ audit/
 RECIPIENT: /dms/node/deployment/share/leave POST:deployments/<str:pk>/leave/

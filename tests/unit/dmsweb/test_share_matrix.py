@@ -218,6 +218,19 @@ def test_each_relation_reaches_the_routes_that_their_lines_say(things: Things, s
     assert against_the_lines(things, probes) == {}, "say in SHARED who may"
 
 
+def test_deploy_form_offers_a_shared_deployment_but_not_its_volume_or_secret(things: Things) -> None:
+    things.deployment.name = "awaited"
+    things.deployment.save(update_fields=["name"])
+    things.relate("manage")
+    things.relate("team-manage")
+    own_form, other_form = (
+        things.clients[name][0].get("/deployments/new/").text for name in ("bob", "charlie")
+    )
+    assert NAME in own_form
+    assert "bob/awaited" in other_form
+    assert NAME not in other_form
+
+
 def against_the_lines(things: Things, every: dict[str, Probe]) -> dict[str, set[str]]:
     """Return who gets through with each probe whose line in `SHARED` says otherwise."""
     found = {key: {"owner"} if things.reaches("bob", probe) else set() for key, probe in every.items()}
