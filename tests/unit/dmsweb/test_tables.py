@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -20,7 +21,9 @@ ROOT = Path(__file__).resolve().parents[3]
 DESCRIBE = """
 import json, re, sys
 import django
-django.setup()
+from capabilities.config.garbage_collection import pause_gc_while_loading
+with pause_gc_while_loading():
+    django.setup()
 from django.core.management import call_command
 from django.db import connections
 from dmsweb.database.schema import migrate_if_needed, list_applied_migrations
@@ -78,16 +81,20 @@ def described(home: Path, way: str, database_url: str) -> dict[str, dict[str, ob
     return found
 
 
+def describe_both_ways(folder, database_urls):
+    ways = ("each migration", "at once")
+    with ThreadPoolExecutor() as pool:
+        return list(pool.map(described, (folder / way for way in ways), ways, database_urls))
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("database", ["sqlite", "postgresql"])
 def test_tables_made_at_once_are_those_of_the_migrations(database: str, tmp_path: Path) -> None:
-    ways = ("each migration", "at once")
     if database == "sqlite":
-        found = [described(tmp_path / way, way, "") for way in ways]
+        found = describe_both_ways(tmp_path, ("", ""))
     else:
         with postgres_cluster() as url:
-            urls = (url, postgres_database(url, "quick"))
-            found = [described(tmp_path / way, way, url) for way, url in zip(ways, urls, strict=True)]
+            found = describe_both_ways(tmp_path, (url, postgres_database(url, "quick")))
     assert found[0] == found[1]
     assert len(found[0]["tables"]["default"]) > 50
 
