@@ -21,7 +21,16 @@ from capabilities.services import ensure_peer_identity
 from deployments.access.open.visits import ensure_web_address
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, Schedule, Transfer, VmImage
+from deployments.models import (
+    Allocation,
+    Bid,
+    BidRequest,
+    DeploymentEvent,
+    Schedule,
+    Secret,
+    Transfer,
+    VmImage,
+)
 from deployments.rules.sharing import Level
 from dmsweb.accounts.models import User
 from dmsweb.accounts.services import set_user_active
@@ -254,6 +263,8 @@ def test_a_volume_on_another_site_has_the_same_lines(things: Things, unnamed: bo
         # Only the provider knows that the allocation mounts it.
         Volume.objects.update(deployment_name=NAME, allocation_name="hello", destination="/data")
         Allocation.objects.update(spec=things.allocation.spec | {"volume": []})
+    # The download form offers the secret, whose name would be taken for that of the volume.
+    Secret.objects.all().delete()
     every = behavior_probes(things) | route_probes(things)
     probes = {key: probe for key, probe in every.items() if "volume" in key}
     # These forms suggest only named volumes, so they show an unnamed one to nobody.
