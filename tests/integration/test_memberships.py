@@ -31,6 +31,8 @@ from workers.executors.docker.rules.container import format_container_name
 from workers.network.names import routes
 
 SUBNET = IPv4Network("10.217.4.0/22")
+DEFAULT, BACK = {"name": "default"}, {"name": "back", "internal": True}
+ENGINE_RESOLVER = "127.0.0.11"
 SERVE = "mkdir /tmp/www; echo $0 > /tmp/www/index.html; exec httpd -f -p 8080 -h /tmp/www"
 
 
@@ -68,6 +70,16 @@ class Node(Rig):
         command = ["timeout", "2", "wget", "-qO-", f"http://{host}:8080/"]
         code, text = self.docker.run_inside(execution, command, timeout_s=20, max_bytes=1000)
         return "" if code else text.decode().strip()
+
+    def fetch_in_one_off(self, host, networks):
+        """Fetch a page with the very first lookup of a new container."""
+        command = ("timeout", "5", "wget", "-qO-", f"http://{host}:8080/")
+        with self.machine.inside.entered():
+            return self.run(*command, params={"in_networks": networks})[1]
+
+    def query_dns(self, execution, name, server):
+        command = ["nslookup", "-type=a", name, server]
+        return self.docker.run_inside(execution, command, timeout_s=20, max_bytes=1000)[1].decode()
 
     def containers(self) -> list[Any]:
         return self.machine.client.api.containers(all=True, filters={"label": f"dms.node={self.node}"})
@@ -203,21 +215,39 @@ def test_a_subnet_that_the_machine_needs_or_has_not_set_aside_is_taken(nodes: tu
     assert left.page(web, INTERNET) == "internet"
 
 
-def test_named_networks_keep_their_meaning_over_two_machines(nodes: tuple[Node, Node]) -> None:
+@pytest.fixture
+def tiers(nodes):
+    """A proxy and an app on the left machine, and on the right one a database that is only in an internal network."""
     left, right = nodes
-    back = {"name": "back", "internal": True}
-    left.networks = right.networks = (Network(**back),)
+    left.networks = right.networks = (Network(**BACK),)
     plan = linked(nodes, {"": SUBNET, left.networks[0].key: IPv4Network("10.217.8.0/22")})
-    proxy, app = left.serve("proxy"), left.serve("app", in_networks=[back, {"name": "default"}])
-    db = right.serve("db", in_networks=[back])
+    proxy, app = left.serve("proxy"), left.serve("app", in_networks=[BACK, DEFAULT])
+    db = right.serve("db", in_networks=[BACK])
     told(nodes, plan)
+    return proxy, app, db
+
+
+def test_named_networks_keep_their_meaning_over_two_machines(nodes, tiers):
+    left, right = nodes
+    proxy, app, db = tiers
     assert [left.page(app, host) for host in ("db", "proxy")] == ["db", "proxy"]
-    with left.machine.inside.entered():
-        for networks in ([back, {"name": "default"}], [back]):  # the very first lookup of a one-off
-            fetch = ("timeout", "5", "wget", "-qO-", "http://db:8080/")
-            assert left.run(*fetch, params={"in_networks": networks})[1] == "db\n"
-    assert [right.page(db, host) for host in ("app", "proxy", INTERNET)] == ["app", "", ""]
+    assert left.fetch_in_one_off("db", [BACK, DEFAULT]) == "db\n"
+    assert [right.page(db, host) for host in ("proxy", INTERNET)] == ["", ""]
     assert [left.page(proxy, host) for host in ("db", right.docker.inspect(db).priv_addr)] == ["", ""]
+
+
+def test_names_of_another_machine_resolve_in_an_internal_network(nodes, tiers):
+    left, right = nodes
+    *_, db = tiers
+    container = right.machine.client.api.inspect_container(format_container_name(right.node, db))
+    router = container["HostConfig"]["Dns"][0]
+    address = right.query_dns(db, "app.internal", router).split()[-1]
+    assert right.page(db, address) == "app"
+    assert "NXDOMAIN" in right.query_dns(db, "proxy.internal", router)
+    if "SERVFAIL" in right.query_dns(db, "app.internal", ENGINE_RESOLVER):
+        pytest.xfail("this engine asks no name server in an internal network: moby/moby#47822")
+    assert right.page(db, "app") == "app"
+    assert left.fetch_in_one_off("db", [BACK]) == "db\n"
 
 
 def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(
