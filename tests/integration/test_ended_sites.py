@@ -47,9 +47,9 @@ def ended_and_invited_again(site: BedSite, gone: BedSite, common: BedSite, folde
     assert check(site, gone, "/public/hello") == 0
     site.cli("peers", "end", gone.did)
 
+    for path in ("/public/hello", "/public/status"):
+        assert f"has ended its agreement with {gone.name} on" in refused(gone, site, path)
     said = f"has ended its agreement with {gone.did}"
-    assert said in refused(gone, site)
-    assert said in refused(gone, site, "/public/status")
     assert said in reasons(gone, pinned)
     assert gone.cli("peers", "ping", site.did, check=False).returncode == 1
     assert check(site, gone, "/public/hello") == 1
