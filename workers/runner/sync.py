@@ -209,7 +209,7 @@ class NodeRunner:
             task.stored_progress = ""
             task.job.progress = ""
             task.job.needs_advance |= receipt.stored
-            self._spawn(partial(task.context.run, self._resume_task, task, receipt))
+            self._spawn(partial(self._resume_task, task, receipt))
 
     def _close_finished(self, done: Sequence[RunningAction]) -> None:
         """Remove finished actions, and have the engine advance their deployments."""
@@ -274,7 +274,7 @@ class NodeRunner:
                 if self._request_ids.get(key) == request_ids[key]:
                     del self._request_ids[key]
         for task in tasks:
-            self._spawn(partial(task.context.run, self._resume_task, task, None))
+            self._spawn(partial(self._resume_task, task, None))
 
     def _resume_task(self, task: RunningAction, receipt: ReportReceipt | None) -> None:
         task.resume(receipt)

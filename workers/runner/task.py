@@ -33,7 +33,7 @@ class RunningAction:
         self.action = action
         self.job = job
         self.request_id = request_id
-        self.context = Context()  # carries the log ids and the trace span across threads
+        self._context = Context()  # carries the log ids and the trace span across threads
         self.report: InstanceReport | None = None
         self.done = False
         self.stored_progress = job.progress
@@ -46,7 +46,9 @@ class RunningAction:
     def resume(self, receipt: ReportReceipt | None) -> None:
         """Run the action until its next report or its end. After an error, the next sweep retries it."""
         try:
-            self.report = next(self._steps) if receipt is None else self._steps.send(receipt)
+            # Leave the context before setting `report`. Another thread may resume the action as soon as the runner
+            # sees the report, and only one thread at a time can be in a context.
+            self.report = self._context.run(self._run_to_next_report, receipt)
             return
         except StopIteration:
             pass
@@ -62,12 +64,15 @@ class RunningAction:
         """Drop a report that could not be stored. An action that waits for its receipt is aborted and retried."""
         self.stored_progress = self.job.progress
         if self.report is not None:
-            self.context.run(self._steps.close)
+            self._context.run(self._steps.close)
             self.job.retry_later(self.job.progress)
             self.report = None
             self.removing = False
             self.done = True
             self.job.wake_runner()
+
+    def _run_to_next_report(self, receipt: ReportReceipt | None) -> InstanceReport:
+        return next(self._steps) if receipt is None else self._steps.send(receipt)
 
     def _run_traced(self) -> ActionSteps:
         allocation = self.job.allocation

@@ -114,6 +114,35 @@ def test_task_completed_before_its_stop_is_not_rerun(monkeypatch):
 
 
 @pytest.mark.django_db
+def test_action_resumes_before_the_thread_that_reported_has_returned(monkeypatch):
+    row, removed, spawned = running("task"), [], []
+    exited = Execution(
+        row.execution_id, "", row.deployment_id, ExecutionState.EXITED, exit_code=0, cause=Cause.COMPLETED
+    )
+    executor = SimpleNamespace(
+        inspect=lambda _: exited,
+        remove=removed.append,
+        remove_deployment=lambda *_: None,
+        rescue_volumes=lambda *_: None,
+    )
+    monkeypatch.setattr(stop_actions, "get_allocation_executor", lambda _: executor)
+    monkeypatch.setattr(stop_actions, "store_attempt_log", lambda _: None)
+    runner = sync.NodeRunner(row.node_id, spawn=spawned.append)
+
+    def run_other_threads():
+        runner.run_pass()
+        while spawned:
+            spawned.pop(0)()
+
+    # On a busy machine, a thread can lose the processor right after it has notified the loop.
+    monkeypatch.setattr(runner, "_notify", run_other_threads)
+    runner.record_exits([row.execution_id])
+    run_other_threads()
+    assert removed == [row.execution_id]
+    assert runner.is_idle
+
+
+@pytest.mark.django_db
 def test_kill_interrupts_a_graceful_stop(monkeypatch):
     row, killed = running("service"), []
     Allocation.objects.update(desired=states.Desired.STOP)
