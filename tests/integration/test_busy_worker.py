@@ -133,6 +133,17 @@ def results(stock: Stock, deployment: str) -> dict[str, int]:
     return {path.name: path.stat().st_size for path in found}
 
 
+def wait_until_copy_hangs(stock, deployment):
+    """Wait until the results stop growing. A worker that still reads buffered data notices a stop by itself."""
+    sizes = [None]
+
+    def has_stopped_growing():
+        sizes.append(sum(results(stock, deployment).values()))
+        return sizes[-2] == sizes[-1] > 0
+
+    wait_for(has_stopped_growing, timeout_s=WAIT_S, every_s=1, what="the copy to hang")
+
+
 def completed_with_results(stock: Stock, deployment: str) -> None:
     working.reached(stock.site, deployment, "Completed")
     ((name, size),) = results(stock, deployment).items()
@@ -200,6 +211,7 @@ def test_a_worker_ends_without_a_copy_that_hangs_and_the_one_beside_it_takes_ove
         start(stock, "-n second@%h")
         storing = copying(stock)
         assert stalling.stalled.wait(WAIT_S)
+        wait_until_copy_hangs(stock, storing)
         stop(first)
     assert BACKSTOP in stock.output(first)
     completed_with_results(stock, storing)
