@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import os
 import signal
+import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -18,7 +20,7 @@ from tests.integration.process_site import MIB, Bench, process_bench
 from tests.support.require import require
 from tests.support.services import wait_for
 from workers.executors.base import Cause, ExecutionState, ExecutorError
-from workers.executors.process import ProcessExecutor
+from workers.executors.process import ProcessExecutor, cgroups
 from workers.executors.process.shim import read_start_ticks
 
 
@@ -295,6 +297,37 @@ def test_watch_tells_each_end_once(bench: Bench) -> None:
         stop.set()
         watcher.join(10)
     assert not watcher.is_alive()
+
+
+@pytest.fixture
+def interrupted_request(bench):
+    """A request whose worker died just before it could start the shim, without cleaning up."""
+    request = bench.request("echo", "once")
+    bench.executor.check_availability()
+    with (
+        patch.object(subprocess, "run", side_effect=SystemExit),
+        patch.object(cgroups, "remove_cgroups"),
+        pytest.raises(SystemExit),
+    ):
+        bench.executor.start(request)
+    assert request.execution_id in [
+        execution.execution_id for execution in bench.executor.list_executions(bench.node_did)
+    ]
+    return request
+
+
+def test_interrupted_start_is_completed_by_the_next_one(bench, interrupted_request):
+    name = bench.executor.start(interrupted_request).execution_id
+    execution = bench.ended(name)
+    assert execution.cause is Cause.COMPLETED, execution.detail
+    assert bench.log(name) == "once\n"
+
+
+def test_interrupted_start_can_be_stopped_and_removed(bench, interrupted_request):
+    name = interrupted_request.execution_id
+    assert bench.executor.stop(name, grace_s=600).cause is Cause.STOPPED
+    bench.executor.remove(name)
+    assert bench.executor.inspect(name).state is ExecutionState.GONE
 
 
 def test_remove_leaves_nothing(bench: Bench) -> None:

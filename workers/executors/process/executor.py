@@ -181,9 +181,12 @@ class ProcessExecutor(BaseExecutor):
             status = folder.status
             if not locked or status.get("state") == "exited" or (status and is_shim_alive(status)):
                 return status
+            wanted = shim.read_json(str(folder.path / "wanted.json"))
+            if not status and not wanted:
+                # The worker died before a shim ran. The next `start` completes the launch.
+                return status
             with contextlib.suppress(OSError):  # `remove` tries again
                 cgroups.remove_cgroups(request["group_folders"])
-            wanted = shim.read_json(str(folder.path / "wanted.json"))
             if status.get("boot_id", shim.read_boot_id()) == shim.read_boot_id():
                 cause, detail = Cause.GONE, "the sandbox's supervisor was killed"
             else:
