@@ -330,6 +330,13 @@ def test_interrupted_start_can_be_stopped_and_removed(bench, interrupted_request
     assert bench.executor.inspect(name).state is ExecutionState.GONE
 
 
+def test_status_emptied_by_a_power_cut_is_not_an_interrupted_start(bench):
+    name = bench.finish("true")[0].execution_id
+    (bench.executor.root / name / "status.json").write_text("")
+    execution = bench.executor.inspect(name)
+    assert (execution.state, execution.cause) == (ExecutionState.EXITED, Cause.GONE)
+
+
 def test_remove_leaves_nothing(bench: Bench) -> None:
     name = bench.start("sh", "-c", "mkdir d; touch d/f; chmod 000 d; sleep 60").execution_id
     folder = bench.executor.root / name

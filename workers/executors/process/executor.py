@@ -182,7 +182,8 @@ class ProcessExecutor(BaseExecutor):
             if not locked or status.get("state") == "exited" or (status and is_shim_alive(status)):
                 return status
             wanted = shim.read_json(str(folder.path / "wanted.json"))
-            if not status and not wanted:
+            # An empty `status` is not enough, because a power cut can empty the file of a sandbox that has run.
+            if not wanted and not (folder.path / "status.json").exists():
                 # The worker died before a shim ran. The next `start` completes the launch.
                 return status
             with contextlib.suppress(OSError):  # `remove` tries again
