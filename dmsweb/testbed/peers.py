@@ -111,7 +111,7 @@ def onboard(site: MachineLayout, host: MachineLayout | None = None) -> None:
             client.call("/dms/node/onboarding/onboard", wanted)
             return
         except Refusal as refusal:
-            # A worker measures its machine shortly after its start.
+            # A worker of release 0.4 or earlier is ready before it has measured its machine.
             if (ram and refusal.code != "not_measured") or time.monotonic() > until:
                 raise
         time.sleep(POLL_S)

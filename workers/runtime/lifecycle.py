@@ -15,7 +15,12 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.rules.refusal import Refusal
 from deployments.remote.services.part_responses import release_abandoned_part_claims
 from node.hosts.rules.lease import read_boot_clock_s
-from node.machine.services.hardware import WORKER_STARTED, record_node_event
+from node.machine.services.hardware import (
+    WORKER_STARTED,
+    record_hardware_facts,
+    record_node_event,
+    record_usage_sample,
+)
 from node.models import Node
 from node.wake import enqueue_now, format_node_queue
 from node.workers.rules import is_fenced
@@ -107,6 +112,17 @@ def _start_key_agent() -> None:
         logger.warning("the key agent did not start: %s", error)
 
 
+def _measure_new_node(node: Node) -> None:
+    """Measure a node at its first start, so that it can be onboarded as soon as its worker is ready.
+
+    Later starts leave that to the task `take_over`, because a GPU driver can take seconds to answer.
+    """
+    if not node.hardware:
+        with reconciliation.log_and_suppress("measuring", node.name):
+            record_usage_sample(node)
+            record_hardware_facts(node)
+
+
 def prepare_node_takeover(node: Node) -> bool:
     """Drop the claims of the node's previous worker, while no new ones can exist, and send the first heartbeat.
 
@@ -114,6 +130,7 @@ def prepare_node_takeover(node: Node) -> bool:
     """
     release_abandoned_part_claims()
     _start_key_agent()
+    _measure_new_node(node)
     if is_fenced():
         FENCE.restore_lease()  # the first heartbeat may fail
     keep_running = heartbeat.send_heartbeat(node, starting=True)

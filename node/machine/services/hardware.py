@@ -52,7 +52,7 @@ def usage_of(node: Node) -> UsageDocument | None:
     if is_local_node(node.pk):
         return OUTSIDE.probe.usage() if OUTSIDE.probe is not None else None
     sample = find_latest_usage_sample(node)
-    if sample is None:
+    if sample is None or not node.hardware:
         return None
     facts = HardwareFacts.parse(node.hardware)
     return MachineUsage(

@@ -153,6 +153,16 @@ def test_facts_and_samples_are_kept_and_forgotten(node: Node, probe: StillProbe)
     assert not UsageSample.objects.exists()
 
 
+def test_onboarding_says_that_another_machine_is_not_measured_yet(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.hardware = {}
+    hardware.record_usage_sample(node)
+    monkeypatch.setenv("DMS_NODE_ID", str(make_node("host").pk))
+    with pytest.raises(Refusal, match="box has not been measured yet"):
+        invoke(node, "/dms/node/onboarding/onboard")
+
+
 def test_a_change_of_hardware_is_a_line_of_the_timeline(node: Node) -> None:
     hardware.record_hardware_facts(node)
     assert not NodeEvent.objects.exists()

@@ -7,7 +7,10 @@ from django.db import OperationalError
 from django.utils import timezone
 
 from deployments.models import Part
+from node.models import Node, UsageSample
+from node.outside import OUTSIDE
 from tests.unit.deployments import world
+from tests.unit.node.machines import FACTS, StillProbe, make_node
 from workers.runner import reconciliation
 from workers.runtime import lifecycle
 from workers.tasks import execute
@@ -37,3 +40,18 @@ def test_claims_of_the_worker_before_are_forgotten(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
     lifecycle.prepare_node_takeover(node)
     assert not Part.objects.exclude(lease_until=None).exists()
+
+
+@pytest.mark.django_db
+def test_a_new_node_is_measured_before_its_worker_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = make_node(onboard=False)
+    Node.objects.update(hardware={})
+    node.refresh_from_db()
+    monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
+    monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
+    lifecycle.prepare_node_takeover(node)
+    assert Node.objects.get().hardware == FACTS.document()
+    assert UsageSample.objects.count() == 1
+
+    lifecycle.prepare_node_takeover(node)
+    assert UsageSample.objects.count() == 1, "a restart must not wait for a slow GPU driver"
