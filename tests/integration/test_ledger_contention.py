@@ -50,3 +50,9 @@ def test_releasing_and_then_committing_does_not_deadlock_on_postgresql(
     tmp_path: Path, postgres_spare_url: str
 ) -> None:
     race("tests.integration.release_race", 1, tmp_path, DATABASE_URL=postgres_spare_url)
+
+
+def test_removing_a_node_does_not_deadlock_with_the_engine_on_postgresql(
+    tmp_path: Path, postgres_spare_url: str
+) -> None:
+    race("tests.integration.removal_race", 1, tmp_path, DATABASE_URL=postgres_spare_url)

@@ -77,6 +77,8 @@ def _end_allocation(row: Allocation, call: Call, *, fails: bool) -> None:
     """End an allocation with its deployment, or else as after the loss of its node, so that it gets another one."""
     reason, rows = f"its node {call.node.name} was given up", Allocation.objects.filter(pk=row.pk)
     with transaction.atomic():
+        # The engine may be stopping this deployment already, and it locks a deployment before its allocations.
+        Deployment.objects.select_for_update(no_key=True).filter(pk=row.deployment_id).exists()
         if fails:
             request_deployment_failure(row.deployment, reason)
             record_timeline_event(
@@ -86,7 +88,7 @@ def _end_allocation(row: Allocation, call: Call, *, fails: bool) -> None:
             rows.update(desired=row.desired)
             record_allocation_end(row, ExecutionEnd(Cause.GONE, reason))
         else:
-            # This takes the deployment's lock, and lets the sweep make up for a wake-up that gets lost.
+            # This lets the sweep make up for a wake-up that gets lost.
             Deployment.objects.filter(pk=row.deployment_id).update(unreconciled=True)
             write_off_allocations(rows, Cause.NODE_LOST, reason, call.now)
             record_timeline_event(

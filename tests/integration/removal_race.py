@@ -1,0 +1,59 @@
+"""A node is removed while the engine stops its deployment: `python -m tests.integration.removal_race`.
+
+It needs PostgreSQL, which DATABASE_URL names. The program ends with 0 when neither has been ended for a deadlock.
+"""
+
+import os
+import threading
+
+import django
+from django.db import transaction
+from django.utils import timezone
+
+from tests.integration.fight import in_threads
+from tests.integration.release_race import somebody_waits
+from tests.support.services import wait_for
+
+
+def main():
+    from capabilities.services import ensure_user_identity
+    from deployments.engine.advance import deployment_advance, lock_deployment
+    from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
+    from deployments.services.stop import request_deployment_stop
+    from dmsweb.accounts.services import create_user
+    from dmsweb.database.schema import migrate_if_needed
+    from node.outside import OUTSIDE
+    from tests.unit.deployments import world
+    from tests.unit.deployments.lifecycle.nodes.test_giving_up import end, running_on, vanish
+
+    migrate_if_needed(lambda text: None)
+    OUTSIDE.probe = None
+    host, worker = world.make_node(), world.make_node()
+    os.environ["DMS_NODE_ID"] = str(host.pk)
+    admin = ensure_user_identity(create_user("root", admin=True))
+    handle_node_heartbeat(worker, timezone.now(), starting=True)
+    deployment = running_on(worker, host)
+    vanish(worker)
+    # From its second allocation on, a removal always finds the deployment stopping.
+    request_deployment_stop(deployment, "stopped by the test")
+    locked = threading.Event()
+
+    def run_engine_step():
+        with transaction.atomic():
+            lock_deployment(deployment.pk)
+            locked.set()
+            wait_for(somebody_waits, what="the removal")
+            deployment_advance(deployment.pk)
+
+    def remove_worker():
+        assert locked.wait(30)
+        end(host, admin, Node=worker.name, Force=True)
+
+    in_threads([run_engine_step, remove_worker])
+    worker.refresh_from_db()
+    assert worker.removed_at is not None
+
+
+if __name__ == "__main__":
+    django.setup()
+    main()
