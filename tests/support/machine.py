@@ -6,6 +6,7 @@ They have the packages of this machine, their own PostgreSQL and Docker Engine, 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -64,6 +65,8 @@ umount -l /mnt/old
 exec env -i container=test PATH={path} /lib/systemd/systemd --log-target=null --unit=multi-user.target
 """
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+SITE_LOGS = "/var/lib/dms/log"
+FAILED_REQUEST = re.compile(r"the cause under request (\w+)")
 
 
 @dataclass
@@ -89,8 +92,15 @@ class Machine:
             cwd="/",
         )
         if check:
-            assert not done.returncode, f"{self.name}: {' '.join(command)}\n{done.stdout}\n{done.stderr}"
+            assert not done.returncode, (
+                f"{self.name}: {' '.join(command)}\n{done.stdout}\n{done.stderr}{self._read_cause(done.stderr)}"
+            )
         return done
+
+    def _read_cause(self, message: str) -> str:
+        """Return the site's log lines about an internal error, because the log ends with the machine."""
+        request = FAILED_REQUEST.search(message)
+        return self.run("grep", "-rhF", request[1], SITE_LOGS, check=False).stdout if request else ""
 
     def drop_databases(self) -> None:
         """Leave the machine with PostgreSQL's programs, but without a cluster."""
