@@ -200,6 +200,12 @@ def test_only_etcd_and_patroni_can_read_the_key(lab):
         assert readers == ["etcd", "postgres"], host.name
 
 
+def test_etcd_and_patroni_have_the_weight_of_the_site(lab):
+    for host in lab.hosts:
+        weights = typed(host, "systemctl show --value --property CPUWeight dms etcd patroni").split()
+        assert weights == ["2000"] * 3, host.name
+
+
 def test_the_site_and_its_worker_node_go_on_without_the_first_machine(lab):
     first, container = lab.hosts[0], only_container(lab.worker)
     assert lab.leader() is first

@@ -144,6 +144,13 @@ def test_each_machine_runs_a_container_of_the_site(lab):
     assert len(lab.containers()) == 2
 
 
+def test_the_database_has_the_weight_of_the_site(lab):
+    """With less, a site that starts on a busy machine starves its database, and its connections time out."""
+    show = ("systemctl", "show", "--value", "--property", "CPUWeight")
+    weights = lab.first.run(*show, "dms.service", "system-postgresql.slice").stdout.split()
+    assert weights == ["2000", "2000"]
+
+
 def _change(machine: Machine, file: str, text: str) -> None:
     machine.run("sh", "-c", f"cat >> '{ROOT / file}'", stdin=text)
 

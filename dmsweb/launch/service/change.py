@@ -83,7 +83,7 @@ def apply(desired: DesiredService, report: Callable[[str], object]) -> None:
                 _move_to_postgresql(desired)
             release.activate(desired.folder)
             places.write_settings(desired.settings)
-            places.UNIT.write_text(unit.render_unit(desired.arguments, desired.what))
+            places.UNIT.write_text(unit.render_unit(desired.arguments, desired.what, desired.settings))
             unit.start(report)
         except BaseException as error:
             if not before.running and not saved:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
@@ -20,6 +20,9 @@ SYSTEMD = Path("/run/systemd/system")
 SUBGROUPS = 254
 # A container has at most 100 for each core that it reserves.
 WEIGHT = 2_000
+ENGINE_UNITS = ("containerd.service", "docker.service")
+# Weights count among siblings, and Debian runs its clusters in a slice of their own.
+DATABASE_UNITS = ("postgresql.service", "system-postgresql.slice", "patroni.service", "etcd.service")
 TEXT = """\
 # Written by `dms site install`. Settings are in {settings}.
 [Unit]
@@ -41,12 +44,11 @@ RestartSec=2
 TimeoutStopSec=20
 # Sandboxes get their limits in control groups below the one of this unit.
 Delegate=yes
-# On a busy machine the site comes before its workloads, and so does the engine until the next boot.
+# On a busy machine the site comes before its workloads. So do the services that it waits for, until the next boot.
 CPUWeight={weight}
 IOWeight={weight}
 MemoryLow=512M
-ExecStartPre=-+systemctl set-property --runtime containerd.service CPUWeight={weight} IOWeight={weight}
-ExecStartPre=-+systemctl set-property --runtime docker.service CPUWeight={weight} IOWeight={weight}
+{prioritize}
 UMask=0077
 LimitNOFILE=65536
 
@@ -62,6 +64,7 @@ TimeoutStartSec=30min
 """
 # Root lets PostgreSQL listen on an address that came after its start, as those of DHCP and of a VPN do.
 LISTEN = "ExecStartPre=-+{python} -P -m dmsweb.launch.service.postgresql\n"
+PRIORITIZE = "ExecStartPre=-+systemctl set-property --runtime {unit} CPUWeight={weight} IOWeight={weight}"
 
 
 def require_systemd() -> None:
@@ -74,13 +77,16 @@ def require_systemd() -> None:
         )
 
 
-def render_unit(arguments: Sequence[str], description: str) -> str:
+def render_unit(arguments: Sequence[str], description: str, settings: Mapping[str, str]) -> str:
     """Return the unit that runs `dms ARGUMENTS`. Sandboxes end with it, unless systemd can leave them alone."""
     lasting = _read_systemd_version() >= SUBGROUPS
     before = FOLLOW if "worker" in arguments else LISTEN if "--bind" in arguments else ""
     return TEXT.format(
         what=description,
         weight=WEIGHT,
+        prioritize="\n".join(
+            PRIORITIZE.format(unit=unit, weight=WEIGHT) for unit in _list_needed_units(settings)
+        ),
         user=places.USER,
         settings=places.SETTINGS,
         before=before.format(python=places.CURRENT / "bin" / "python"),
@@ -88,6 +94,12 @@ def render_unit(arguments: Sequence[str], description: str) -> str:
         arguments=" ".join(arguments),
         kill="KillMode=process\nDelegateSubgroup=site" if lasting else "KillMode=mixed",
     )
+
+
+def _list_needed_units(settings: Mapping[str, str]) -> list[str]:
+    """Return the units that the site waits for. With less weight, the site itself could starve them."""
+    databases = DATABASE_UNITS if "DATABASE_URL" in settings else ()
+    return [*ENGINE_UNITS, *(unit for unit in databases if _read_property("LoadState", unit) == "loaded")]
 
 
 def read_arguments() -> list[str]:
@@ -143,8 +155,8 @@ def stop() -> None:
         systemctl("disable", "--quiet", "--now", NAME)
 
 
-def _read_property(name: str) -> str:
-    return systemctl("show", "--value", "--property", name, NAME)
+def _read_property(name: str, unit: str = NAME) -> str:
+    return systemctl("show", "--value", "--property", name, unit)
 
 
 def _read_last_error() -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from contextlib import suppress
 from unittest.mock import Mock
 
@@ -11,7 +12,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
 from dmsweb.launch.hosts import membership
-from dmsweb.launch.service import change, installation, places, postgresql, release
+from dmsweb.launch.service import change, installation, places, postgresql, release, unit
 
 
 @pytest.fixture
@@ -53,6 +54,18 @@ def test_only_the_database_that_install_made_is_its_own(address, rest, own):
     assert postgresql.is_managed_database(settings) is own
 
 
+@pytest.mark.parametrize(
+    ("settings", "databases"), [({}, []), ({"DATABASE_URL": "postgresql:///dms"}, ["postgresql.service"])]
+)
+def test_the_unit_prioritizes_installed_databases_only_for_postgresql(monkeypatch, settings, databases):
+    def systemctl(*arguments):
+        return "loaded" if "postgresql.service" in arguments else "not-found"
+
+    monkeypatch.setattr(unit, "systemctl", systemctl)
+    prioritized = re.findall(r"set-property --runtime (\S+)", unit.render_unit(["up"], "site", settings))
+    assert prioritized == ["containerd.service", "docker.service", *databases]
+
+
 @pytest.mark.parametrize("reached", [False, True])
 def test_a_failed_first_installation_keeps_only_a_database_that_it_has_reached(home, monkeypatch, reached):
     def start(_):
@@ -60,8 +73,8 @@ def test_a_failed_first_installation_keeps_only_a_database_that_it_has_reached(h
             home.path("db", "postgresql").touch()
         raise OSError("it does not start")
 
-    unit = Mock(is_running=lambda: False, read_environment=dict, render_unit=lambda *_: "", start=start)
-    monkeypatch.setattr(change, "unit", unit)
+    systemd = Mock(is_running=lambda: False, read_environment=dict, render_unit=lambda *_: "", start=start)
+    monkeypatch.setattr(change, "unit", systemd)
     monkeypatch.setattr(release, "activate", Mock())
     monkeypatch.setattr(places, "write_settings", lambda _: places.SETTINGS.write_text("DATABASE_URL=given"))
     with pytest.raises(OSError, match="does not start"):
