@@ -388,9 +388,9 @@ class Supervisor:
         if self._election is not None:
             over = self._election.poll_status() != role.standing
         else:
-            over = (
-                self.ready and membership.get_membership_path(self.home).exists()
-            )  # the site gets a second host
+            # The site has several hosts now. A joining node changes its role at once, so that it is ready only in
+            # the role that it keeps.
+            over = (self.ready or self.asked.joins) and membership.get_membership_path(self.home).exists()
         if over:
             raise RoleEndedError
         network_problem = role.network_words

@@ -67,6 +67,7 @@ def join_site(name: str, progress: Callable[[str], None]) -> PreparationResult:
     record_postgresql_database(settings.DMS_HOME, settings.DATABASES["default"])
     if hosts.register_if_host(node):
         ensure_local_token()
+    hosts.start_following_leader()
     return PreparationResult(
         keys=custody.export_keys_for_children(),
         did=did,
