@@ -10,6 +10,7 @@ from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch import control
+from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import places
 
 NAME = "dms"
@@ -98,7 +99,9 @@ def render_unit(arguments: Sequence[str], description: str, settings: Mapping[st
 
 def _list_needed_units(settings: Mapping[str, str]) -> list[str]:
     """Return the units that the site waits for. With less weight, the site itself could starve them."""
-    databases = DATABASE_UNITS if "DATABASE_URL" in settings else ()
+    # A host that has joined has the database's address in its membership.
+    uses_postgresql = "DATABASE_URL" in settings or membership.is_host(places.HOME)
+    databases = DATABASE_UNITS if uses_postgresql else ()
     return [*ENGINE_UNITS, *(unit for unit in databases if _read_property("LoadState", unit) == "loaded")]
 
 

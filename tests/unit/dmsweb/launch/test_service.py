@@ -55,13 +55,22 @@ def test_only_the_database_that_install_made_is_its_own(address, rest, own):
 
 
 @pytest.mark.parametrize(
-    ("settings", "databases"), [({}, []), ({"DATABASE_URL": "postgresql:///dms"}, ["postgresql.service"])]
+    ("settings", "is_host", "databases"),
+    [
+        ({}, False, []),
+        ({"DATABASE_URL": "postgresql:///dms"}, False, ["postgresql.service"]),
+        ({}, True, ["postgresql.service"]),
+    ],
 )
-def test_the_unit_prioritizes_installed_databases_only_for_postgresql(monkeypatch, settings, databases):
+def test_the_unit_prioritizes_the_databases_that_the_site_may_use(
+    home, monkeypatch, settings, is_host, databases
+):
     def systemctl(*arguments):
         return "loaded" if "postgresql.service" in arguments else "not-found"
 
     monkeypatch.setattr(unit, "systemctl", systemctl)
+    if is_host:
+        membership.write(home, membership.Membership(peer_id="peer"))
     prioritized = re.findall(r"set-property --runtime (\S+)", unit.render_unit(["up"], "site", settings))
     assert prioritized == ["containerd.service", "docker.service", *databases]
 
