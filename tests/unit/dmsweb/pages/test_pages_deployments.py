@@ -51,13 +51,14 @@ def test_the_totals_tell_the_ends_apart(people):
 def test_the_list_filters_sorts_and_totals(people):
     for status in ("Running", "Running", "Failed"):
         people.deploy("bob", status=status)
-    Deployment.objects.filter(pk=people.deploy("alice", status="Running").pk).update(name="aaa")
+    # The search also matches the start of an id, so the name is not hexadecimal.
+    Deployment.objects.filter(pk=people.deploy("alice", status="Running").pk).update(name="alpha")
     client = people.client("alice")
     listing = client.get("/deployments/?status=Running").context["listing"]
     assert len(listing.rows) == 3
     assert listing.totals == {"Running": 3, "Failed": 1}
     assert len(client.get("/deployments/?owner=bob").context["listing"].rows) == 3
-    assert len(client.get("/deployments/?q=aaa").context["listing"].rows) == 1
+    assert len(client.get("/deployments/?q=alpha").context["listing"].rows) == 1
     names = [row.deployment.name for row in client.get("/deployments/?sort=name").context["listing"].rows]
     assert names == sorted(names)
     assert names[::-1] == [
