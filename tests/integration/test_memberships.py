@@ -81,6 +81,10 @@ class Node(Rig):
         command = ["nslookup", "-type=a", name, server]
         return self.docker.run_inside(execution, command, timeout_s=20, max_bytes=1000)[1].decode()
 
+    def get_router_address(self, execution):
+        container = self.machine.client.api.inspect_container(format_container_name(self.node, execution))
+        return container["HostConfig"]["Dns"][0]
+
     def containers(self) -> list[Any]:
         return self.machine.client.api.containers(all=True, filters={"label": f"dms.node={self.node}"})
 
@@ -239,8 +243,7 @@ def test_named_networks_keep_their_meaning_over_two_machines(nodes, tiers):
 def test_names_of_another_machine_resolve_in_an_internal_network(nodes, tiers):
     left, right = nodes
     *_, db = tiers
-    container = right.machine.client.api.inspect_container(format_container_name(right.node, db))
-    router = container["HostConfig"]["Dns"][0]
+    router = right.get_router_address(db)
     address = right.query_dns(db, "app.internal", router).split()[-1]
     assert right.page(db, address) == "app"
     assert "NXDOMAIN" in right.query_dns(db, "proxy.internal", router)
@@ -248,6 +251,29 @@ def test_names_of_another_machine_resolve_in_an_internal_network(nodes, tiers):
         pytest.xfail("this engine asks no name server in an internal network: moby/moby#47822")
     assert right.page(db, "app") == "app"
     assert left.fetch_in_one_off("db", [BACK]) == "db\n"
+
+
+def test_internet_names_resolve_only_with_a_network_that_is_not_internal(nodes, tiers):
+    left, right = nodes
+    proxy, app, db = tiers
+    for execution in (proxy, app):
+        assert INTERNET in left.query_dns(execution, INTERNET_NAME, left.get_router_address(execution))
+    assert left.fetch_in_one_off(INTERNET_NAME, [BACK, DEFAULT]) == "internet\n"
+    # The machine's name server would answer these with an address and with NXDOMAIN.
+    for name in (INTERNET_NAME, "secret.app"):
+        assert "REFUSED" in right.query_dns(db, name, right.get_router_address(db))
+    assert INTERNET not in right.query_dns(db, INTERNET_NAME, ENGINE_RESOLVER)
+
+
+def test_a_router_without_peers_keeps_internal_networks_apart(nodes, tmp_path):
+    left, right = nodes
+    (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
+    left.networks = right.networks = (Network(**BACK),)
+    linked(nodes, {"": SUBNET, left.networks[0].key: IPv4Network("10.217.8.0/22")})
+    app, db = left.serve("app", in_networks=[BACK, DEFAULT]), left.serve("db", in_networks=[BACK])
+    left.docker.leave_network(left.deployment)
+    assert left.page(app, INTERNET_NAME) == "internet"
+    assert "REFUSED" in left.query_dns(db, INTERNET_NAME, left.get_router_address(db))
 
 
 def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(

@@ -41,6 +41,7 @@ class NetworkSnapshot:
     bridges: Mapping[str, Bridge]
     subnets: Mapping[str, IPv4Network]
     residents: Sequence[ConnectedContainer]
+    internal_segments: frozenset[str]
 
     def is_used(self, key: str) -> bool:
         """Say whether an instance or a load balancer is in a segment."""
@@ -189,10 +190,12 @@ class Memberships:
         }
         existing = [bridge for bridge in bridges if bridge.name in subnet_by_name]
         subnets_by_key = {bridge.key: subnet_by_name[bridge.name] for bridge in existing}
+        internal_names = {network["Name"] for network in engine_networks if network.get("Internal")}
         return NetworkSnapshot(
             {bridge.key: bridge for bridge in existing},
             subnets_by_key,
             self._residents.list_containers(deployment_id, existing),
+            frozenset(bridge.key for bridge in existing if bridge.name in internal_names),
         )
 
     def _describe_legacy_problem(self, snapshot: NetworkSnapshot) -> str:
@@ -290,6 +293,7 @@ class Memberships:
             bridges,
             membership.hosts,
             views=self._compute_dns_views(snapshot),
+            internal_segments=snapshot.internal_segments,
         )
         if report.problem:
             self._leave(deployment_id, snapshot)
@@ -322,7 +326,13 @@ class Memberships:
         if places and any(map(lookups.needs_router, snapshot.residents)):
             bridges = {key: snapshot.bridges[key].name for key in places}
             self._routers.apply(
-                deployment_id, part.member_id, _build_standalone_plan(part.member_id, places), bridges, ()
+                deployment_id,
+                part.member_id,
+                _build_standalone_plan(part.member_id, places),
+                bridges,
+                (),
+                views=self._compute_dns_views(snapshot),
+                internal_segments=snapshot.internal_segments,
             )
         else:
             self._routers.remove(deployment_id)

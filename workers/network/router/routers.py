@@ -104,12 +104,15 @@ class Routers:
         hosts: Sequence[IPv4Address],
         *,
         views: SegmentsByAddress | None = None,
+        internal_segments: frozenset[str] = frozenset(),
     ) -> Report:
         """Have the deployment's router run as the plan says, and return its key, endpoints and links.
 
         `bridges` names the engine's network of each segment, and `hosts` are the addresses under which others may reach
-        the machine. `views` gives the segments of each address whose container is in several. A call that changes
-        nothing costs two questions to the engine. After ExecutorError a later call may succeed.
+        the machine. `views` gives the segments of each address whose container is in several. A container that is only
+        in `internal_segments` resolves no internet names.
+
+        A call that changes nothing costs two questions to the engine. After ExecutorError a later call may succeed.
         """
         report = Report(member=member_id, generation=plan.generation)
         named = [host for host in dict.fromkeys(hosts) if not is_in_networks(host, UNROUTABLE)][:HOSTS_MAX]
@@ -128,7 +131,8 @@ class Routers:
                 if container.connect(inspected, wanted, self._outside.name):
                     inspected = _require_connected(container)
                 attachments = {key: inspected.get_attachment(name) for key, name in seated.items()}
-                place = RouterHost(identity.port, inspected.get_attachment(self._outside.name), attachments)
+                outside = inspected.get_attachment(self._outside.name)
+                place = RouterHost(identity.port, outside, attachments, internal_segments)
                 layout = compute_router_layout(plan, member_id, identity.public_key, place)
                 files = settings.render_router_files(layout, identity.private_key, plan.names, views or {})
                 status = _ensure_settings_loaded(container, files, status)

@@ -83,12 +83,12 @@ load_peers() {
 
 # Starts the name servers that do not run. The others get the signal $1.
 names_serve() {
-    while read -r port; do
+    while read -r port resolv_conf; do
         read -r pid 2>/dev/null <"dns.$port" && read -r name 2>/dev/null <"/proc/$pid/comm" &&
             [ "$name" = dnsmasq ] && kill "-$1" "$pid" && continue
         dnsmasq --conf-file=/dev/null --port="$port" --pid-file="/var/run/dns.$port" --user=nobody --group=nogroup \
             --no-hosts --addn-hosts="/var/run/now/hosts.$port" --servers-file=/var/run/now/servers \
-            --no-resolv $(awk '$1 == "nameserver" && $2 !~ /:/ { print "--server=" $2 }' /etc/resolv.conf) \
+            --no-resolv $(awk '$1 == "nameserver" && $2 !~ /:/ { print "--server=" $2 }' "$resolv_conf") \
             --cache-size=0 --local-ttl=1 </dev/null 3>&- || return
     done <now/views
 }
@@ -100,7 +100,7 @@ load() {
         "load_$part" && cp "now/$part" "loaded/$part" || return
     done
     for file in dns.*; do
-        [ ! -f "$file" ] || grep -qx "${file#dns.}" now/views || { kill "$(cat "$file")"; rm -f "$file"; }
+        [ ! -f "$file" ] || grep -q "^${file#dns.} " now/views || { kill "$(cat "$file")"; rm -f "$file"; }
     done
     names_serve HUP
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import random
+from dataclasses import replace
 from ipaddress import IPv4Address as Address
 from ipaddress import IPv4Network as Network
 
@@ -134,6 +135,28 @@ def test_a_name_in_two_segments_of_an_asker_leads_into_the_first():
         == "10.216.6.8 api\n10.216.6.8 api.internal\n"
     )
     assert names.render_hosts_file(back, known) == "10.216.10.8 api\n10.216.10.8 api.internal\n"
+
+
+def find_dns_view(address, segments_by_asker, *others):
+    """Return the view that serves an address in `back`. Both of the router's segments are internal."""
+    place = replace(PLACE, internal_segments=frozenset({"", "back"}))
+    layout = compute_router_layout(plan(*others), "me", key(100), place)
+    *views, back = names.build_dns_views(layout, segments_by_asker)
+    return next((view for view in views if address in view.askers), back)
+
+
+@pytest.mark.parametrize(
+    ("segments", "internal"), [({"back"}, True), ({"", "back"}, True), ({"back", "not-in-the-plan"}, False)]
+)
+def test_a_container_resolves_internet_names_unless_all_its_networks_are_internal(segments, internal):
+    view = find_dns_view(BACK[520], {BACK[520]: frozenset(segments)})
+    assert view.scope.internal is internal
+    assert (view.port in names.PORTS) is not internal
+
+
+def test_a_client_in_internal_networks_resolves_internet_names():
+    client = member("client:1", 4, via="me")
+    assert not find_dns_view(client.shares[1].ranges[0].network_address, {}, client).scope.internal
 
 
 def test_a_status_tells_direct_relayed_and_dead_links_apart():

@@ -227,6 +227,7 @@ class Network(TypedDict, total=False):
     Created: str
     Labels: dict[str, str]
     Options: dict[str, str]
+    Internal: bool
     IPAM: dict[str, list[dict[str, str]]]
     Containers: dict[str, dict[str, str]]
 

@@ -43,6 +43,7 @@ class RouterHost:
     port: int
     outside: RouterAttachment
     bridges: Mapping[str, RouterAttachment] = field(default_factory=dict)
+    internal_segments: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ dnsmasq gives all askers the same answer. So one of them runs for each set of se
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Final
@@ -15,6 +15,8 @@ from deployments.access.subnet.rules.wire import DOMAIN, Name
 from workers.network.router.rules.layout import RouterLayout, assign_stable_numbers, is_in_networks
 
 PORTS: Final = range(5300, 5556)
+# A running dnsmasq keeps its upstream servers, so its port must never pass to a view that may have none.
+INTERNAL_PORTS: Final = range(5556, 5812)
 # Beyond this number of combinations, an asker gets the names of the segment in which it asks.
 COMBINED_MAX: Final = 32
 NAME_MAX, LABEL_MAX = 253, 63
@@ -22,27 +24,48 @@ NAME_MAX, LABEL_MAX = 253, 63
 SegmentsByAddress = Mapping[IPv4Address, frozenset[str]]
 
 
+@dataclass(frozen=True, order=True)
+class DnsScope:
+    """The names that an asker may resolve: those of its segments, and those of the internet unless it is `internal`."""
+
+    segments: tuple[str, ...]
+    internal: bool
+
+
 @dataclass(frozen=True)
 class DnsView:
-    """The names of some segments. A view of one segment serves all there who are not `askers` of another view."""
+    """The name server of a scope. Without `askers`, it serves all in its segment who have no other view."""
 
     port: int
-    segments: tuple[str, ...]
+    scope: DnsScope
     askers: tuple[IPv4Address, ...] = ()
 
 
 def build_dns_views(layout: RouterLayout, segments_by_asker: SegmentsByAddress) -> tuple[DnsView, ...]:
     """Return a view for each segment, and one for each combination in which a container or a client is."""
-    keys = {interface.key for interface in layout.interfaces}
-    combined: dict[tuple[str, ...], list[IPv4Address]] = defaultdict(list)
-    for asker, segments in sorted({**segments_by_asker, **_map_client_segments(layout)}.items()):
-        if len(segments & keys) > 1 and is_in_networks(
-            asker, (interface.subnet for interface in layout.interfaces)
-        ):
-            combined[tuple(sorted(segments & keys))].append(asker)
-    wanted = sorted(combined.items())[:COMBINED_MAX] + [((key,), []) for key in sorted(keys)]
-    ports = assign_stable_numbers((",".join(segments) for segments, _ in wanted), PORTS)
-    return tuple(DnsView(ports[",".join(segments)], segments, tuple(askers)) for segments, askers in wanted)
+    keys, internal_keys = {interface.key for interface in layout.interfaces}, layout.place.internal_segments
+    subnets = [interface.subnet for interface in layout.interfaces]
+    defaults = [DnsScope((key,), key in internal_keys) for key in sorted(keys)]
+    clients = _map_client_segments(layout)
+    combined: dict[DnsScope, list[IPv4Address]] = defaultdict(list)
+    for asker, segments in sorted({**segments_by_asker, **clients}.items()):
+        # A client, such as a laptop, may send all its lookups here.
+        internal = segments <= internal_keys and asker not in clients
+        scope = DnsScope(tuple(sorted(segments & keys)), internal)
+        if scope not in defaults and is_in_networks(asker, subnets):
+            combined[scope].append(asker)
+    scopes = sorted(combined)[:COMBINED_MAX] + defaults
+    ports = _assign_ports(scopes)
+    return tuple(DnsView(ports[scope], scope, tuple(combined[scope])) for scope in scopes)
+
+
+def _assign_ports(scopes: Sequence[DnsScope]) -> dict[DnsScope, int]:
+    ports = {}
+    for internal, candidates in ((False, PORTS), (True, INTERNAL_PORTS)):
+        by_name = {",".join(scope.segments): scope for scope in scopes if scope.internal == internal}
+        for name, port in assign_stable_numbers(by_name, candidates).items():
+            ports[by_name[name]] = port
+    return ports
 
 
 def _map_client_segments(layout: RouterLayout) -> SegmentsByAddress:
@@ -63,7 +86,8 @@ def render_hosts_file(view: DnsView, names: Iterable[Name]) -> str:
     first: dict[str, str] = {}
     lines = set()
     for record in sorted(
-        (record for record in names if record.segment in view.segments), key=lambda record: record.segment
+        (record for record in names if record.segment in view.scope.segments),
+        key=lambda record: record.segment,
     ):
         if first.setdefault(record.name.lower(), record.segment) == record.segment:
             lines |= {f"{record.address} {spelling}\n" for spelling in _list_spellings(record.name)}

@@ -92,7 +92,7 @@ def _build_dnat_rules(layout: RouterLayout, views: Sequence[DnsView]) -> Iterato
         for entrance in _list_ingress_matches(layout, interface):
             for view in views:
                 askers = [address for address in view.askers if address in interface.subnet]
-                if askers or view.segments == (interface.key,):
+                if askers or (not view.askers and view.scope.segments == (interface.key,)):
                     who = f"{entrance} ip saddr {_format_set(askers)}" if askers else entrance
                     yield f"{who} ip daddr {interface.address} {DNS} dnat ip to {interface.address}:{view.port}"
             if moved:

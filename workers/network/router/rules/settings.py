@@ -50,7 +50,7 @@ def render_router_files(
         "routes": _join_lines(_format_routes(layout)),
         "announced": _join_lines(_format_announcements(layout)),
         "peers": _join_lines(map(_format_peer, layout.peers)),
-        "views": _join_lines(str(view.port) for view in views),
+        "views": _join_lines(map(_format_view, views)),
         "servers": names.render_servers_file(records),
         **{f"hosts.{view.port}": names.render_hosts_file(view, records) for view in views},
     }
@@ -112,6 +112,12 @@ def _format_announcements(layout: RouterLayout) -> Iterator[str]:
                 f"{interface.address} {address} {interface.bridge.id}"
                 for address in (interface.address, *old)
             )
+
+
+def _format_view(view: names.DnsView) -> str:
+    """Return the port, and the file with the upstream servers. Queries could carry data out of an internal network."""
+    resolv_conf = "/dev/null" if view.scope.internal else "/etc/resolv.conf"
+    return f"{view.port} {resolv_conf}"
 
 
 def _format_peer(peer: TunnelPeer) -> str:
