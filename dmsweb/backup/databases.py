@@ -10,6 +10,7 @@ import subprocess
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 
+from django.apps import apps
 from django.conf import settings
 from django.db import connections
 
@@ -96,18 +97,41 @@ def is_database_in_use() -> bool:
 
 def load_database_dump(folder: Path) -> None:
     """Load the dump in `folder` into the PostgreSQL database, all or nothing. SQLite needs no such step."""
-    if get_database_vendor() == "postgresql":
-        options = ("--clean", "--if-exists", "--no-owner", "--no-privileges", "--single-transaction")
-        _run_postgres_tool("pg_restore", *options, folder / DUMP)
+    if get_database_vendor() != "postgresql":
+        return
+    options = ("--clean", "--if-exists", "--no-owner", "--no-privileges")
+    tables = _list_site_tables()
+    if not tables:
+        _run_postgres_tool("pg_restore", *options, "--single-transaction", folder / DUMP)
+        return
+    # pg_restore drops only what the dump has, and fails if a table of a later release refers to that.
+    # psql can drop all the site's tables and run pg_restore's script in one transaction.
+    quoted_tables = ", ".join(map(connections["default"].ops.quote_name, tables))
+    with NamedTemporaryFile(dir=folder, suffix=".sql") as script:
+        _run_program("pg_restore", *options, f"--file={script.name}", folder / DUMP)
+        _run_postgres_tool(
+            "psql",
+            "--no-psqlrc",
+            "--single-transaction",
+            "--set=ON_ERROR_STOP=on",
+            "--set=VERBOSITY=terse",
+            f"--command=DROP TABLE {quoted_tables} CASCADE",
+            f"--file={script.name}",
+        )
+
+
+def _list_site_tables() -> list[str]:
+    """Return the tables of Django and of the installed apps, also those whose models this release does not know."""
+    prefixes = ("django_", *(f"{app.label}_" for app in apps.get_app_configs() if app.models))
+    return [
+        table for table in connections["default"].introspection.table_names() if table.startswith(prefixes)
+    ]
 
 
 def _run_postgres_tool(name: str, *arguments: str | Path) -> None:
     """Run a program of PostgreSQL on the site's database, with all options of DATABASE_URL."""
     from psycopg.conninfo import make_conninfo  # noqa: PLC0415 - a site with SQLite never loads the driver
 
-    path = shutil.which(name)
-    if path is None:
-        raise Refusal("tool_missing", f"{name} is not installed", hint=TOOLS_HINT)
     database = connections["default"].settings_dict
     # As in Django, a part of the URL counts before an option of the same name.
     parts = {name.lower(): database[name] for name in ("HOST", "PORT", "USER", "PASSWORD") if database[name]}
@@ -119,14 +143,21 @@ def _run_postgres_tool(name: str, *arguments: str | Path) -> None:
         if (passphrase := options.pop("sslpassword", None)) and "service" not in options:
             print(f"[dms]\nsslpassword={passphrase}", file=services, flush=True)
             hidden |= {"PGSERVICEFILE": services.name, "PGSERVICE": "dms"}
-        process = subprocess.run(
-            [path, "--no-password", f"--dbname={make_conninfo(**options)}", *map(str, arguments)],
-            env={**os.environ, **hidden},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        _run_program(name, "--no-password", f"--dbname={make_conninfo(**options)}", *arguments, **hidden)
+
+
+def _run_program(name: str, /, *arguments: str | Path, **variables: str) -> None:
+    path = shutil.which(name)
+    if path is None:
+        raise Refusal("tool_missing", f"{name} is not installed", hint=TOOLS_HINT)
+    process = subprocess.run(
+        [path, *arguments],
+        env=os.environ | variables,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     if process.returncode:
         last = (process.stderr.strip().splitlines() or ["no message"])[-1]
         raise Refusal("tool_failed", f"{name} failed: {last}", status=500, hint=TOOLS_HINT)
