@@ -10,7 +10,7 @@ from django.db import transaction
 from django.db.models import QuerySet
 from django.utils import timezone
 
-from deployments.models import Allocation, Deployment
+from deployments.models import LOCK_ORDER, Allocation, Deployment
 from deployments.rules import outcomes
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
@@ -38,8 +38,12 @@ def list_unreached_hosts(deployment: Deployment) -> list[str]:
 def confirm_instance_ends(rows: QuerySet[Allocation], event: str = CONFIRMED) -> None:
     """Mark these allocations as stopped if their end was unconfirmed, and update the outcomes of their deployments."""
     unconfirmed = rows.filter(reason=Cause.UNCONFIRMED)
-    keys = set(unconfirmed.order_by().values_list("deployment_id", flat=True))
-    unconfirmed.update(reason=Cause.STOPPED, detail="stopped", ended_at=timezone.now())
+    deployments = Deployment.objects.filter(pk__in=unconfirmed.values("deployment_id")).order_by(*LOCK_ORDER)
+    # Without the lock, two nodes that return together would each leave the outcome to the other.
+    keys = list(deployments.select_for_update(no_key=True).values_list("pk", flat=True))
+    unconfirmed.filter(deployment__in=keys).update(
+        reason=Cause.STOPPED, detail="stopped", ended_at=timezone.now()
+    )
     for key in keys:
         finalize_outcome(key, event)
 

@@ -56,3 +56,7 @@ def test_removing_a_node_does_not_deadlock_with_the_engine_on_postgresql(
     tmp_path: Path, postgres_spare_url: str
 ) -> None:
     race("tests.integration.removal_race", 1, tmp_path, DATABASE_URL=postgres_spare_url)
+
+
+def test_two_nodes_that_return_together_confirm_an_end_on_postgresql(tmp_path, postgres_spare_url):
+    race("tests.integration.confirmation_race", 1, tmp_path, DATABASE_URL=postgres_spare_url)
