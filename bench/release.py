@@ -34,8 +34,6 @@ def prepare_sites() -> Iterator[tuple[BenchSite, BenchSite]]:
         folder = Path(name)
         update_static_assets(lambda text: print(text, file=sys.stderr))
         unpack(os.environ.get("DMS_BENCH_RELEASE", LAST_RELEASE), folder / "code")
-        # Its `up` installs its own browser libraries, and would write them through this link into ours.
-        (folder / "code" / "static" / "vendor").unlink()
         yield BenchSite(folder / "ours"), BenchSite(folder / "theirs", folder / "code")
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -35,8 +36,8 @@ def unpack(revision: str, folder: Path) -> None:
         (inner,) = folder.iterdir()  # some archives have everything in one folder
         for path in inner.iterdir():
             path.rename(folder / path.name)
-    (folder / "static").mkdir(exist_ok=True)
-    (folder / "static" / "vendor").symlink_to(ROOT / "static" / "vendor")
+    # Not a link, because the release's `up` overwrites these with its own browser libraries.
+    shutil.copytree(ROOT / "static" / "vendor", folder / "static" / "vendor")
     collect = [sys.executable, "-P", "manage.py", "collectstatic", "--noinput", "--verbosity", "0"]
     _run(collect, folder, "collecting its static files failed", {"DMS_HOME": str(folder / "home")})
     _run([sys.executable, "-m", "compileall", "-q", "."], folder, "compiling it failed")
