@@ -149,7 +149,8 @@ def test_training_ends_with_the_weights_of_an_undisturbed_run(sites, windows, si
     borrower.cli(*run, "--name", "undisturbed", *training)
     wait_for_starts(borrower, "undisturbed", 1, starts)
     undisturbed = (finish_training(borrower, "undisturbed", tmp_path) / "weights").read_text()
-    assert "interruptible" in borrower.cli("machines").stdout
+    # The list shows the lender's last answer, which may be from when the training filled its machine.
+    wait_until(lambda: "interruptible" in borrower.cli("machines").stdout, "the offer of the free machine")
 
     borrower.cli(*run, "--name", "training", "--stop-timeout", "30", *training)
     wait_for_starts(borrower, "training", 1, starts)
