@@ -36,7 +36,10 @@ def list_unreached_hosts(deployment: Deployment) -> list[str]:
 
 
 def confirm_instance_ends(rows: QuerySet[Allocation], event: str = CONFIRMED) -> None:
-    """Mark these allocations as stopped if their end was unconfirmed, and update the outcomes of their deployments."""
+    """Mark these allocations as stopped if their end was unconfirmed, and update the outcomes of their deployments.
+
+    The caller must have begun a transaction.
+    """
     unconfirmed = rows.filter(reason=Cause.UNCONFIRMED)
     deployments = Deployment.objects.filter(pk__in=unconfirmed.values("deployment_id")).order_by(*LOCK_ORDER)
     # Without the lock, two nodes that return together would each leave the outcome to the other.

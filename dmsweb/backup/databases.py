@@ -39,7 +39,7 @@ def dump_databases(folder: Path, *, packed: bool = True) -> dict[str, Path]:
     if get_database_vendor() == "postgresql":
         # The release that a service offers its other machines is large, and can be offered again.
         options = ["--format=custom", f"--exclude-table={OFFERED}", *([] if packed else ["--compress=0"])]
-        _run_postgres_tool("pg_dump", *options, f"--file={folder / DUMP}")
+        _run_tool_on_database("pg_dump", *options, f"--file={folder / DUMP}")
         return {DUMP: folder / DUMP}
     files = {}
     for alias in settings.DATABASES:
@@ -102,14 +102,15 @@ def load_database_dump(folder: Path) -> None:
     options = ("--clean", "--if-exists", "--no-owner", "--no-privileges")
     tables = _list_site_tables()
     if not tables:
-        _run_postgres_tool("pg_restore", *options, "--single-transaction", folder / DUMP)
+        # This needs no disk space for a script, which an upgrade's rollback may not have.
+        _run_tool_on_database("pg_restore", *options, "--single-transaction", folder / DUMP)
         return
     # pg_restore drops only what the dump has, and fails if a table of a later release refers to that.
     # psql can drop all the site's tables and run pg_restore's script in one transaction.
     quoted_tables = ", ".join(map(connections["default"].ops.quote_name, tables))
     with NamedTemporaryFile(dir=folder, suffix=".sql") as script:
-        _run_program("pg_restore", *options, f"--file={script.name}", folder / DUMP)
-        _run_postgres_tool(
+        _run_postgres_tool("pg_restore", *options, f"--file={script.name}", folder / DUMP)
+        _run_tool_on_database(
             "psql",
             "--no-psqlrc",
             "--single-transaction",
@@ -128,7 +129,7 @@ def _list_site_tables() -> list[str]:
     ]
 
 
-def _run_postgres_tool(name: str, *arguments: str | Path) -> None:
+def _run_tool_on_database(name: str, *arguments: str | Path) -> None:
     """Run a program of PostgreSQL on the site's database, with all options of DATABASE_URL."""
     from psycopg.conninfo import make_conninfo  # noqa: PLC0415 - a site with SQLite never loads the driver
 
@@ -143,10 +144,12 @@ def _run_postgres_tool(name: str, *arguments: str | Path) -> None:
         if (passphrase := options.pop("sslpassword", None)) and "service" not in options:
             print(f"[dms]\nsslpassword={passphrase}", file=services, flush=True)
             hidden |= {"PGSERVICEFILE": services.name, "PGSERVICE": "dms"}
-        _run_program(name, "--no-password", f"--dbname={make_conninfo(**options)}", *arguments, **hidden)
+        _run_postgres_tool(
+            name, "--no-password", f"--dbname={make_conninfo(**options)}", *arguments, **hidden
+        )
 
 
-def _run_program(name: str, /, *arguments: str | Path, **variables: str) -> None:
+def _run_postgres_tool(name: str, /, *arguments: str | Path, **variables: str) -> None:
     path = shutil.which(name)
     if path is None:
         raise Refusal("tool_missing", f"{name} is not installed", hint=TOOLS_HINT)

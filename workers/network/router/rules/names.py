@@ -15,7 +15,7 @@ from deployments.access.subnet.rules.wire import DOMAIN, Name
 from workers.network.router.rules.layout import RouterLayout, assign_stable_numbers, is_in_networks
 
 PORTS: Final = range(5300, 5556)
-# A running dnsmasq keeps its upstream servers, so its port must never pass to a view that may have none.
+# A running dnsmasq keeps its upstream servers, so an internal view must never reuse the port of one that has any.
 INTERNAL_PORTS: Final = range(5556, 5812)
 # Beyond this number of combinations, an asker gets the names of the segment in which it asks.
 COMBINED_MAX: Final = 32
@@ -34,7 +34,7 @@ class DnsScope:
 
 @dataclass(frozen=True)
 class DnsView:
-    """The name server of a scope. Without `askers`, it serves all in its segment who have no other view."""
+    """The name server of a scope. A view without `askers` is the default for the addresses in its segment."""
 
     port: int
     scope: DnsScope

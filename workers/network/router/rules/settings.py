@@ -115,7 +115,8 @@ def _format_announcements(layout: RouterLayout) -> Iterator[str]:
 
 
 def _format_view(view: names.DnsView) -> str:
-    """Return the port, and the file with the upstream servers. Queries could carry data out of an internal network."""
+    """Return the view's port, and the file that lists its upstream servers."""
+    # An internal view gets none, because forwarded queries could carry data out of the network.
     resolv_conf = "/dev/null" if view.scope.internal else "/etc/resolv.conf"
     return f"{view.port} {resolv_conf}"
 
