@@ -58,7 +58,7 @@ def test_path_implies_itself_and_its_subpaths(held: str, wanted: str, answer: bo
 
 
 @given(PATHS, PATHS, PATHS)
-def test_implication_is_an_order(a: str, b: str, c: str) -> None:
+def test_capability_implication_is_a_partial_order(a: str, b: str, c: str) -> None:
     assert implies(a, a)
     assert not (implies(a, b) and implies(b, c)) or implies(a, c)
     assert not (implies(a, b) and implies(b, a)) or a == b
@@ -127,7 +127,7 @@ CHANGES = [
 
 
 @pytest.mark.parametrize(("what", "position"), CHANGES)
-def test_no_link_can_be_altered(what: str, position: int) -> None:
+def test_token_with_any_altered_link_is_rejected(what: str, position: int) -> None:
     leaf = chain()
     links = list(leaf.iter_chain())
     altered = TAMPERS[what](links[position])
@@ -197,7 +197,7 @@ def test_expiry_applies_to_cached_chains() -> None:
         verify_token(leaf, now_ns=LATER + 1, cache=cache)
 
 
-def test_a_revocation_needs_only_its_signature() -> None:
+def test_revocation_is_valid_when_signed_by_its_issuer_and_not_expired() -> None:
     parent = token("org", "unit", "/dms")
     revocation = issue_revocation(KEYS["org"], parent)
     verify_token(revocation, now_ns=NOW, revoked={revocation.key})
@@ -205,7 +205,7 @@ def test_a_revocation_needs_only_its_signature() -> None:
     assert fault_of(revocation, now_ns=LATER + 1).code == "capability_expired"
 
 
-def test_the_cache_is_bounded_and_keeps_no_bad_token() -> None:
+def test_verification_cache_is_bounded_and_stores_no_invalid_token() -> None:
     cache = ChainCache(size=4)
     for _ in range(10):
         verify_token(chain(), now_ns=NOW, cache=cache)
@@ -296,7 +296,7 @@ def test_subsumption_compares_topics() -> None:
     assert not subsumes(token("org", "unit", "/dms", depth=1), token("org", "unit", "/dms"))
 
 
-def test_ethereum_keys_sign_a_bounded_part_of_a_chain() -> None:
+def test_chain_signed_with_ethereum_keys_has_a_size_limit() -> None:
     """Their hash takes long, and a stranger says over how much it goes."""
     wallet = Wallet()
     did = encode_did_key(wallet.public)

@@ -35,7 +35,7 @@ def admitted(state: CapabilityContext, *tokens: Token, asked: str = ASKED, now_n
     return decision.allowed
 
 
-def test_strangers_interoperate_through_an_organisation() -> None:
+def test_unrelated_parties_are_authorized_through_a_shared_organisation() -> None:
     state, leaf = requiring(), chain()
     assert state.consume(DIDS["bob"], blob(leaf), NOW) == (leaf,)
     keys = state.require(DIDS["actor"], DIDS["nodeid"], ["/other", ASKED], NOW)
@@ -59,7 +59,7 @@ def test_strangers_interoperate_through_an_organisation() -> None:
 
 
 @pytest.mark.parametrize("trust", ["root", "own", "require"])
-def test_each_kind_of_trust_admits_a_chain(trust: str) -> None:
+def test_each_kind_of_trust_anchor_admits_a_token_chain(trust: str) -> None:
     leaf = chain()
     state = {
         "root": context(roots=[DIDS["org"]]),
@@ -70,7 +70,7 @@ def test_each_kind_of_trust_admits_a_chain(trust: str) -> None:
     assert admitted(state, leaf)
 
 
-def test_anchored_at_the_sender_is_kept_but_authorises_nothing() -> None:
+def test_token_rooted_at_its_sender_is_stored_but_authorizes_nothing() -> None:
     state = context()
     own = token("bob", "actor", "/dms", action="invoke")
     assert state.consume(DIDS["bob"], blob(own), NOW) == (own,)
@@ -111,7 +111,7 @@ def test_malformed_token_blob_is_rejected() -> None:
     assert state.consume(DIDS["bob"], b"", NOW) == state.consume(DIDS["bob"], b"{}", NOW) == ()
 
 
-def test_a_refusal_says_what_was_wrong_with_each_token() -> None:
+def test_refusal_explains_why_each_token_was_rejected() -> None:
     state = requiring()
     expired = token("org", "actor", "/dms", action="invoke", expires_ns=NOW - 1)
     other = token("org", "actor", "/public", action="invoke")
@@ -210,7 +210,7 @@ def test_broadcast_is_admitted_only_for_covered_topic_and_capability() -> None:
     assert state.require_broadcast(DIDS["actor"], "/nunet/hello", ["/broadcast"], NOW) == (leaf.key,)
 
 
-def test_the_store_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_token_store_size_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("capabilities.anchor.rules.context.SUBJECTS_MAX", 2)
     monkeypatch.setattr("capabilities.anchor.rules.context.TOKENS_PER_SUBJECT_MAX", 3)
     state = context()
@@ -249,14 +249,14 @@ def test_saved_context_keeps_its_anchors() -> None:
 class TestPermits:
     """Invocations inside the site."""
 
-    def test_ourselves_and_roots(self) -> None:
+    def test_own_did_and_roots_are_allowed_without_a_token(self) -> None:
         state = context(roots=[DIDS["org"]])
         assert decide_access(state, DIDS["node"], "/dms", (), NOW).allowed
         assert decide_access(state, DIDS["org"], "/dms", (), NOW).allowed
         assert not decide_access(state, DIDS["eve"], "/dms", (), NOW).allowed
 
     @pytest.mark.parametrize("action", ["delegate", "invoke"])
-    def test_a_token_of_ours(self, action: str) -> None:
+    def test_own_token_allows_only_its_subject_and_capability(self, action: str) -> None:
         held = token("node", "bob", "/dms/node", action=action)
         decision = decide_access(context(), DIDS["bob"], ASKED, [held], NOW)
         assert decision.allowed
@@ -267,7 +267,7 @@ class TestPermits:
         assert not decide_access(context(), DIDS["bob"], ASKED, [held], LATER + 1).allowed
         assert not decide_access(context(revoked=[held.key]), DIDS["bob"], ASKED, [held], NOW).allowed
 
-    def test_tokens_of_others(self) -> None:
+    def test_foreign_token_counts_only_if_its_issuer_is_trusted(self) -> None:
         held = token("org", "bob", "/dms")
         assert decide_access(requiring(), DIDS["bob"], ASKED, [held], NOW).allowed
         assert decide_access(context(roots=[DIDS["org"]]), DIDS["bob"], ASKED, [held], NOW).allowed
@@ -284,12 +284,12 @@ class TestPermits:
             (token("node", "bob"), "covers only nothing"),
         ],
     )
-    def test_what_does_not_do(self, held: Token, why: str) -> None:
+    def test_unsuitable_token_is_denied_with_a_reason(self, held: Token, why: str) -> None:
         decision = decide_access(context(), DIDS["bob"], ASKED, [held], NOW)
         assert not decision.allowed
         assert why in decision.why
 
-    def test_a_broadcast_needs_its_topic(self) -> None:
+    def test_broadcast_needs_a_token_for_its_topic(self) -> None:
         def may(topic: str, held: Token) -> AccessDecision:
             return decide_access(context(), DIDS["bob"], "/broadcast/status", [held], NOW, topic=topic)
 

@@ -52,7 +52,7 @@ def refusal_of(mode: str, call: object, *arguments: object) -> Refusal:
     return caught.value
 
 
-def test_what_it_signs_verifies_like_any_token(known: LedgerKey) -> None:
+def test_token_signed_by_a_ledger_device_passes_normal_verification(known: LedgerKey) -> None:
     did = encode_did_key(known.public)
     assert did.startswith("did:key:zzCHUy")
     assert decode_did_key(did).type is KeyType.Eth
@@ -66,7 +66,9 @@ def test_what_it_signs_verifies_like_any_token(known: LedgerKey) -> None:
 
 
 @pytest.mark.parametrize("mode", ["high", "low", "flat"])
-def test_forms_of_a_signature(mode: str, known: LedgerKey, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_device_signature_encoding_is_normalized_and_verifies(
+    mode: str, known: LedgerKey, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("STAND_IN", mode)
     signature = known.sign(MESSAGE)
     assert decode_dss_signature(signature)[1] <= ORDER // 2
@@ -74,18 +76,20 @@ def test_forms_of_a_signature(mode: str, known: LedgerKey, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("mode", ["other message", "plain"])
-def test_a_signature_over_something_else_goes_nowhere(mode: str, known: LedgerKey) -> None:
+def test_device_signature_over_another_message_is_refused(mode: str, known: LedgerKey) -> None:
     refusal = refusal_of(mode, known.sign, MESSAGE)
     assert refusal.code == "ledger_wrong_key"
     assert known.address in refusal.detail
 
 
-def test_another_device_cannot_sign_for_this_one(known: LedgerKey, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_signature_from_a_different_device_is_refused(
+    known: LedgerKey, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("STAND_IN_SEED", "another device")
     assert refusal_of("", known.sign, MESSAGE).code == "ledger_wrong_key"
 
 
-def test_refused_on_the_device(known: LedgerKey) -> None:
+def test_denial_on_the_device_is_reported_with_the_program_error(known: LedgerKey) -> None:
     refusal = refusal_of("refuse", known.sign, MESSAGE)
     assert refusal.code == "ledger_refused"
     assert "sign failed with exit code 1: Error: denied by the user (0x6985)" in refusal.detail
@@ -110,23 +114,25 @@ def test_refused_on_the_device(known: LedgerKey) -> None:
         ('write:{"key":"' + "é" * 66 + '","ecdsa":[]}', "hex|not an object"),
     ],
 )
-def test_garbage(mode: str, said: str, known: LedgerKey) -> None:
+def test_malformed_ledger_cli_output_is_refused(mode: str, said: str, known: LedgerKey) -> None:
     for refusal in (refusal_of(mode, read_wallet_key, 0), refusal_of(mode, known.sign, MESSAGE)):
         assert refusal.code == "ledger_output"
         assert any(words in refusal.detail for words in said.split("|")), refusal.detail
 
 
-def test_an_address_that_is_not_the_keys(known: LedgerKey) -> None:
+def test_address_that_does_not_match_the_public_key_is_refused(known: LedgerKey) -> None:
     text = f'write:{{"key":"{known.public.raw.hex()}","address":"0x{"0" * 40}"}}'
     assert known.address in refusal_of(text, read_wallet_key, 0).detail
 
 
-def test_a_compressed_key_without_address_will_do(known: LedgerKey, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compressed_public_key_without_an_address_is_accepted(
+    known: LedgerKey, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("STAND_IN", f'write:{{"key":"0x{known.public.raw.hex().upper()}"}}')
     assert read_wallet_key(3) == known
 
 
-def test_a_hang_ends_with_all_that_it_began(
+def test_hanging_ledger_cli_times_out_and_its_children_are_killed(
     tmp_path: Path, program: Path, known: LedgerKey, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fifo = tmp_path / "open"
@@ -149,7 +155,7 @@ def _closed(reader: int) -> bool:
         return False
 
 
-def test_a_program_that_is_missing_or_does_not_start(
+def test_missing_or_broken_ledger_cli_is_reported_with_a_hint(
     program: Path, known: LedgerKey, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program.write_text("#!/nowhere/at/all\n")
@@ -162,6 +168,6 @@ def test_a_program_that_is_missing_or_does_not_start(
     assert "/nowhere/ledger" in refusal_of("", read_wallet_key, 0).detail
 
 
-def test_more_than_verifies_is_not_asked_for(known: LedgerKey) -> None:
+def test_oversized_message_is_refused_before_the_device_signs(known: LedgerKey) -> None:
     refusal = refusal_of("killed", known.sign, bytes(NUMBERS.token_wallet_max_bytes + 1))
     assert refusal.code == "ledger_message"

@@ -20,7 +20,7 @@ PREFIXES = {
 
 
 @pytest.mark.parametrize("name", ["ed25519-x25519", "secp256k1"])
-def test_vectors(name: str) -> None:
+def test_did_key_encoding_matches_the_public_test_vectors(name: str) -> None:
     kind = KeyType.Secp256k1 if name == "secp256k1" else KeyType.Ed25519
     for did, vector in vectors(f"did-key/{name}.json").items():
         key = decode_did_key(did)
@@ -34,7 +34,7 @@ def test_vectors(name: str) -> None:
 
 
 @pytest.mark.parametrize("kind", KeyType)
-def test_every_type_has_its_prefix(kind: KeyType) -> None:
+def test_each_key_type_has_its_did_prefix_and_round_trips(kind: KeyType) -> None:
     like = KeyType.Secp256k1 if kind is KeyType.Eth else KeyType.Ed25519
     like = KeyType.Secp256k1 if kind is KeyType.Secp256k1 else like
     for _ in range(20):
@@ -62,12 +62,12 @@ def test_every_type_has_its_prefix(kind: KeyType) -> None:
         "",
     ],
 )
-def test_what_names_no_key(did: str) -> None:
+def test_invalid_did_key_is_rejected(did: str) -> None:
     with pytest.raises(InvalidDidError):
         decode_did_key(did)
 
 
-def test_none_is_a_did_too() -> None:
+def test_empty_string_and_other_did_methods_pass_validation() -> None:
     assert validate_did("") == ""
     assert validate_did("did:web:example.org") == "did:web:example.org"
 

@@ -37,7 +37,7 @@ def full_table() -> sqlite3.Error:
     return caught.value
 
 
-def test_a_full_disk_says_which_what_is_needed_and_what_to_do(tmp_path: Path) -> None:
+def test_disk_full_refusal_gives_path_needed_space_and_hint(tmp_path: Path) -> None:
     for cause in (
         OSError(errno.ENOSPC, "No space left on device", str(tmp_path / "a" / "file")),
         full_table(),
@@ -58,11 +58,11 @@ def test_a_full_disk_says_which_what_is_needed_and_what_to_do(tmp_path: Path) ->
         Refusal("not_found", "nothing"),
     ],
 )
-def test_nothing_else_is_taken_for_one(error: Exception, tmp_path: Path) -> None:
+def test_other_errors_are_not_mistaken_for_a_full_disk(error: Exception, tmp_path: Path) -> None:
     assert find_disk_full_refusal(chained(error), tmp_path) is None
 
 
-def test_a_log_line_says_it_in_a_sentence_instead_of_a_traceback() -> None:
+def test_disk_full_error_is_logged_as_a_message_without_traceback() -> None:
     try:
         raise OSError(errno.ENOSPC, "No space left on device")
     except OSError:

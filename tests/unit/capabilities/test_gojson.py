@@ -46,11 +46,11 @@ VALUES = st.recursive(
         ("\udcff", r'"\ufffd"'),
     ],
 )
-def test_strings(text: str, literal: str) -> None:
+def test_strings_are_quoted_as_go_quotes_them(text: str, literal: str) -> None:
     assert quote(text) == literal
 
 
-def test_other_values() -> None:
+def test_non_string_values_are_encoded_as_in_go_and_unknown_types_rejected() -> None:
     value = {"b": [True, False, None], "a": {"n": UINT64_MAX, "s": b"\xff\xfe"}, "e": {}, "l": []}
     assert dumps(value) == ('{"b":[true,false,null],"a":{"n":18446744073709551615,"s":"//4="},"e":{},"l":[]}')
     assert quote_bytes(b"") == '""'
@@ -60,7 +60,7 @@ def test_other_values() -> None:
 
 
 @given(VALUES)
-def test_round_trip(value: object) -> None:
+def test_json_survives_a_round_trip(value: object) -> None:
     data = dumpb(value)
     assert loads(data, max_bytes=len(data)) == value == json.loads(data)
 
@@ -74,7 +74,7 @@ def test_round_trip(value: object) -> None:
         (rb'{"\udcff":["\uDBFF"]}', {"\ufffd": ["\ufffd"]}),
     ],
 )
-def test_half_a_surrogate_pair_becomes_a_replacement(data: bytes, value: object) -> None:
+def test_lone_surrogate_becomes_the_replacement_character(data: bytes, value: object) -> None:
     assert loads(data, max_bytes=100) == value
 
 
@@ -89,7 +89,7 @@ def test_half_a_surrogate_pair_becomes_a_replacement(data: bytes, value: object)
         (b"{}\x80", "byte 2 (0x80)"),
     ],
 )
-def test_bytes_that_are_not_utf8_are_refused_with_their_place(data: bytes, place: str) -> None:
+def test_invalid_utf8_is_refused_with_its_byte_position(data: bytes, place: str) -> None:
     with pytest.raises(InvalidJsonError, match="not UTF-8") as caught:
         loads(data, max_bytes=100)
     assert caught.value.code == "invalid_message"
@@ -114,7 +114,7 @@ def test_bytes_that_are_not_utf8_are_refused_with_their_place(data: bytes, place
         b"1" * 100_000,
     ],
 )
-def test_what_is_no_json(data: bytes) -> None:
+def test_invalid_json_is_refused_with_a_short_message(data: bytes) -> None:
     with pytest.raises(InvalidJsonError) as caught:
         loads(data, max_bytes=1 << 20)
     assert caught.value.code == "invalid_message"
@@ -122,18 +122,18 @@ def test_what_is_no_json(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("text", ['{"a":1,"a":1}', '[{"x":{"b":1,"a":1,"b":2}}]', '{"a":1,"\\u0061":2}'])
-def test_a_name_stands_once(text: str) -> None:
+def test_duplicate_object_key_is_refused(text: str) -> None:
     with pytest.raises(InvalidJsonError, match="given twice"):
         loads(text.encode(), max_bytes=100)
 
 
-def test_the_size_is_bounded() -> None:
+def test_json_over_the_size_limit_is_refused() -> None:
     assert loads(b'"1234"', max_bytes=6) == "1234"
     with pytest.raises(InvalidJsonError, match="6 bytes of JSON, 5 are allowed"):
         loads(b'"1234"', max_bytes=5)
 
 
-def test_members() -> None:
+def test_field_names_match_in_any_case_and_duplicates_are_refused() -> None:
     assert read_json_fields({"MSG": 1, "oPt": 2, "other": 3}, NAMES, "x") == {"msg": 1, "opt": 2}
     for twice in ({"msg": 1, "MSG": 2}, {"MSG": 1, "Msg": 2}):
         with pytest.raises(InvalidJsonError, match="given twice"):
@@ -144,7 +144,7 @@ def test_members() -> None:
             read_json_fields(other, NAMES, "x")
 
 
-def test_typed_members() -> None:
+def test_typed_readers_default_null_and_reject_wrong_types() -> None:
     assert (read_json_string(None, "x"), read_json_string("a", "x")) == ("", "a")
     assert (read_json_strings(None, "x"), read_json_strings(["a"], "x")) == ((), ("a",))
     assert (read_json_uint64(None, "x"), read_json_uint64(UINT64_MAX, "x")) == (0, UINT64_MAX)

@@ -35,17 +35,17 @@ def fault(call: object, *arguments: object) -> Refusal:
 @example("s")
 @example("-work")
 @example("0")
-def test_no_name_is_caught_by_its_beginning(rest: str) -> None:
+def test_ledger_context_is_recognized_by_exact_name_or_colon_prefix(rest: str) -> None:
     assert is_ledger_context(f"ledger{rest}") is (rest == "" or rest.startswith(":"))
     assert not is_ledger_context(f"x{rest}")
 
 
 @given(st.integers(0, wallet_accounts.INDEX_MAX), st.sampled_from(["", "+", "0", "00"]))
-def test_numbers(index: int, before: str) -> None:
+def test_numeric_account_index_is_normalized_in_the_context_name(index: int, before: str) -> None:
     assert ledger_context(f"ledger:{before}{index}", {}) == f"ledger:{index}"
 
 
-def test_the_first_account_has_the_short_name() -> None:
+def test_bare_ledger_name_means_account_zero() -> None:
     assert resolve_wallet_account("ledger", {}) == 0
     assert ledger_context("ledger", {}) == "ledger:0"
 
@@ -54,7 +54,7 @@ def test_the_first_account_has_the_short_name() -> None:
 @example("١٢", 1)
 @example("-1", 1)
 @example("a:b", 1)
-def test_an_alias_is_found_or_could_not_be_made(alias: str, index: int) -> None:
+def test_alias_is_either_rejected_when_set_or_resolves_to_its_index(alias: str, index: int) -> None:
     try:
         validate_wallet_alias(alias)
     except Refusal as refusal:
@@ -67,12 +67,12 @@ def test_an_alias_is_found_or_could_not_be_made(alias: str, index: int) -> None:
 
 
 @pytest.mark.parametrize("alias", ["", "a:b", "7", "007", "-7", "+7", "٧", "²", " a", "a\n", "x" * 65])
-def test_what_is_no_alias(alias: str, tmp_path: Path) -> None:
+def test_invalid_alias_is_refused_and_creates_no_file(alias: str, tmp_path: Path) -> None:
     assert fault(set_wallet_alias, tmp_path / "a.json", alias, 0).code == "ledger_alias"
     assert not (tmp_path / "a.json").exists()
 
 
-def test_wrong_names_say_what_would_be_right() -> None:
+def test_invalid_account_name_is_refused_with_an_explanation() -> None:
     assert "ledger index cannot be negative" in fault(resolve_wallet_account, "ledger:-1", {}).detail
     assert "too large" in fault(resolve_wallet_account, f"ledger:{wallet_accounts.INDEX_MAX + 1}", {}).detail
     assert "not found" in fault(resolve_wallet_account, "ledger:", {}).detail
@@ -81,7 +81,7 @@ def test_wrong_names_say_what_would_be_right() -> None:
     assert "work" in fault(resolve_wallet_account, "ledger:wrok", {"work": 1}).hint
 
 
-def test_the_file(tmp_path: Path) -> None:
+def test_alias_file_is_private_and_backed_up_on_change(tmp_path: Path) -> None:
     path = tmp_path / "new" / wallet_accounts.ALIASES_FILE
     assert read_wallet_aliases(path) == {}
     assert set_wallet_alias(path, "work", 3) is None
@@ -97,7 +97,7 @@ def test_the_file(tmp_path: Path) -> None:
     assert fault(remove_wallet_alias, path, "work").status == 404
 
 
-def test_few_backups_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_alias_file_backups_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / wallet_accounts.ALIASES_FILE
     (tmp_path / f"{wallet_accounts.ALIASES_FILE}.mine").write_text("not a backup")
     for moment in range(20):
@@ -110,7 +110,7 @@ def test_few_backups_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     assert (tmp_path / f"{wallet_accounts.ALIASES_FILE}.mine").exists()
 
 
-def test_nobodys_alias_is_lost_when_two_write(tmp_path: Path) -> None:
+def test_concurrent_writers_lose_no_alias(tmp_path: Path) -> None:
     path = tmp_path / wallet_accounts.ALIASES_FILE
     names = [f"a{number}" for number in range(16)]
     threads = [threading.Thread(target=set_wallet_alias, args=(path, name, 1)) for name in names]
@@ -128,7 +128,7 @@ def test_nobodys_alias_is_lost_when_two_write(tmp_path: Path) -> None:
         *('{"a":1,"a":2}', '{"a":99999999999999999999}', '{"a":1}' + " " * NUMBERS.ledger_aliases_max_bytes),
     ],
 )
-def test_a_damaged_file_is_refused_and_left_alone(text: str, tmp_path: Path) -> None:
+def test_damaged_alias_file_is_refused_and_left_unchanged(text: str, tmp_path: Path) -> None:
     path = tmp_path / wallet_accounts.ALIASES_FILE
     path.write_text(text)
     for call, *arguments in (

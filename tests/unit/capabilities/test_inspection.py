@@ -23,7 +23,7 @@ def test_valid_chain_has_no_errors_at_any_link() -> None:
 
 
 @pytest.mark.parametrize("field", ["capabilities", "expires_ns", "subject", "depth", "nonce"])
-def test_an_altered_field_shows_at_its_link(field: str) -> None:
+def test_altered_field_is_reported_at_its_chain_link(field: str) -> None:
     leaf = chain()
     parent = leaf.chain
     assert parent is not None
@@ -60,7 +60,7 @@ def test_every_uint64_expiry_converts_to_datetime() -> None:
     assert (ns_to_datetime(0).year, ns_to_datetime(2**64 - 1).year) == (1970, 2554)
 
 
-def test_one_token_and_a_list_of_them_are_both_read() -> None:
+def test_single_token_and_token_list_are_both_parsed() -> None:
     leaf = chain()
     assert TokenList.from_token_or_list(leaf.document()).tokens == (leaf,)
     assert TokenList.from_token_or_list(TokenList((leaf, leaf)).document()).tokens == (leaf, leaf)

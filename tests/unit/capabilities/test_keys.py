@@ -21,7 +21,7 @@ def vectors(path: str) -> Any:
     return json.loads(Path(require("shared"), "vectors", path).read_text())
 
 
-def test_rfc_8032() -> None:
+def test_ed25519_matches_the_rfc_8032_vectors() -> None:
     for vector in vectors("rfc8032/ed25519.json")["vectors"]:
         key = PrivateKey(KeyType.Ed25519, bytes.fromhex(vector["seed_hex"]))
         message, signature = bytes.fromhex(vector["message_hex"]), bytes.fromhex(vector["signature_hex"])
@@ -30,7 +30,7 @@ def test_rfc_8032() -> None:
         assert key.public.verify(message, signature)
 
 
-def test_wycheproof() -> None:
+def test_verification_matches_the_wycheproof_vectors() -> None:
     seen = set()
     for group in vectors("wycheproof/ed25519_test.json")["testGroups"]:
         key = PublicKey(KeyType.Ed25519, bytes.fromhex(group["publicKey"]["pk"]))
@@ -41,14 +41,14 @@ def test_wycheproof() -> None:
     assert "SignatureMalleability" in seen
 
 
-def test_a_low_order_key_signs_nothing() -> None:
+def test_low_order_public_key_verifies_no_signature() -> None:
     """R = A, S = 0 satisfies the equation for every message under the identity point."""
     key = PublicKey(KeyType.Ed25519, LOW_ORDER)
     assert not key.verify(b"anything", LOW_ORDER + bytes(32))
     assert not key.verify(b"", LOW_ORDER + bytes(32))
 
 
-def test_libp2p_peer_ids() -> None:
+def test_peer_ids_match_the_libp2p_vectors() -> None:
     data = vectors("libp2p-peer-ids/vectors.json")
     for vector in data["keys"]:
         public, private = (bytes.fromhex(vector[f"{half}_protobuf_hex"]) for half in ("public", "private"))
@@ -72,7 +72,7 @@ def test_libp2p_peer_ids() -> None:
 
 @pytest.mark.parametrize("kind", [KeyType.Ed25519, KeyType.Secp256k1])
 @given(message=st.binary(max_size=200), flip=st.integers(min_value=0))
-def test_a_signature_is_for_one_message_by_one_key(kind: KeyType, message: bytes, flip: int) -> None:
+def test_signature_verifies_only_for_its_message_and_key(kind: KeyType, message: bytes, flip: int) -> None:
     key, other = KEYS[kind]
     signature = key.sign(message)
     assert key.public.verify(message, signature)
@@ -98,7 +98,7 @@ def test_hostile_signatures_never_raise(signature: bytes) -> None:
 
 
 @pytest.mark.parametrize("kind", [KeyType.Ed25519, KeyType.Secp256k1])
-def test_keys_survive_their_protobuf(kind: KeyType) -> None:
+def test_keys_survive_a_protobuf_round_trip(kind: KeyType) -> None:
     key = PrivateKey.generate(kind)
     again = PrivateKey.unmarshal(key.marshal())
     assert again.public == key.public == PublicKey.unmarshal(key.public.marshal())
@@ -107,7 +107,7 @@ def test_keys_survive_their_protobuf(kind: KeyType) -> None:
 
 
 @given(st.binary(max_size=120))
-def test_what_is_no_key_is_refused(framed: bytes) -> None:
+def test_random_bytes_are_not_parsed_as_a_key(framed: bytes) -> None:
     for parse in (PublicKey.unmarshal, PrivateKey.unmarshal):
         try:
             parse(framed)
@@ -127,19 +127,19 @@ def test_what_is_no_key_is_refused(framed: bytes) -> None:
         b"\x12\x20" + bytes(32) + b"\x08\x01",
     ],
 )
-def test_malformed_public_keys(framed: bytes) -> None:
+def test_malformed_public_key_is_rejected(framed: bytes) -> None:
     with pytest.raises(InvalidKeyError):
         PublicKey.unmarshal(framed)
 
 
-def test_a_private_key_with_a_foreign_public_half_is_refused() -> None:
+def test_private_key_with_a_mismatched_public_half_is_refused() -> None:
     key, other = KEYS[KeyType.Ed25519]
     framed = key.marshal()[:-32] + other.public.raw
     with pytest.raises(InvalidKeyError, match="public half"):
         PrivateKey.unmarshal(framed)
 
 
-def test_only_two_types_sign() -> None:
+def test_unsupported_key_type_or_invalid_private_key_is_rejected() -> None:
     for kind in (KeyType.Eth, KeyType.Cardano):
         with pytest.raises(InvalidKeyError, match="unsupported key type"):
             PrivateKey.generate(kind)
@@ -154,7 +154,7 @@ def test_base58_round_trip(data: bytes) -> None:
 
 
 @given(st.text(max_size=40))
-def test_base58_has_one_text_for_each_value(text: str) -> None:
+def test_base58_encodes_known_values_canonically(text: str) -> None:
     try:
         data = b58decode(text)
     except ValueError:
@@ -163,6 +163,6 @@ def test_base58_has_one_text_for_each_value(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "0", "Qm" + "1" * 600, "b" + "a" * 30, "b$$", "12D3KooW\u00e9", "111"])
-def test_what_is_no_peer_id(text: str) -> None:
+def test_invalid_peer_id_is_rejected(text: str) -> None:
     with pytest.raises(InvalidKeyError):
         PublicKey.from_peer_id(text)

@@ -35,7 +35,7 @@ def document(sealed: dict[str, Any]) -> dict[str, Any]:
     return copy.deepcopy(sealed)
 
 
-def test_the_layout(key: PrivateKey, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keystore_document_has_the_expected_layout(key: PrivateKey, monkeypatch: pytest.MonkeyPatch) -> None:
     """The key is sealed at the cost of a real site; other tests save that."""
     monkeypatch.setattr(keystore, "NUMBERS", replace(NUMBERS, keystore_n=Numbers().keystore_n))
     document = seal_key("dms", key, PASSPHRASE)
@@ -56,7 +56,7 @@ def test_the_layout(key: PrivateKey, monkeypatch: pytest.MonkeyPatch) -> None:
     assert unseal_key(document, PASSPHRASE).public == key.public
 
 
-def test_a_cost_that_no_file_may_ask_for_makes_no_file(
+def test_out_of_bounds_kdf_cost_is_refused_when_sealing(
     key: PrivateKey, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keystore, "NUMBERS", replace(NUMBERS, keystore_n=1024))
@@ -67,7 +67,9 @@ def test_a_cost_that_no_file_may_ask_for_makes_no_file(
             seal_key("dms", key, PASSPHRASE)
 
 
-def test_through_a_file(tmp_path: Path, key: PrivateKey, document: dict[str, Any]) -> None:
+def test_key_round_trips_through_a_private_keystore_file(
+    tmp_path: Path, key: PrivateKey, document: dict[str, Any]
+) -> None:
     path = tmp_path / "key" / "dms.json"
     keystore.write_keystore(path, document)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -82,7 +84,7 @@ def test_through_a_file(tmp_path: Path, key: PrivateKey, document: dict[str, Any
         keystore.read_keystore(path)
 
 
-def test_who_makes_a_key_at_once_gets_the_same(tmp_path: Path) -> None:
+def test_concurrent_key_creation_returns_the_same_key(tmp_path: Path) -> None:
     path = tmp_path / "key" / "user.json"
     with ThreadPoolExecutor(2) as pool:
         found = list(pool.map(lambda _: keystore.load_or_create_key(path, PASSPHRASE), range(2)))
@@ -90,7 +92,7 @@ def test_who_makes_a_key_at_once_gets_the_same(tmp_path: Path) -> None:
     assert [file.name for file in path.parent.iterdir()] == ["user.json"]
 
 
-def test_cheap_documents_of_others_open_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keystore_with_low_kdf_cost_and_short_passphrase_still_opens(monkeypatch: pytest.MonkeyPatch) -> None:
     """The cost stands in the file; a short passphrase of an old file still opens it."""
     monkeypatch.setattr(keystore, "PASSPHRASE_MIN", 1)
     key = PrivateKey.generate(KeyType.Secp256k1)
@@ -99,7 +101,7 @@ def test_cheap_documents_of_others_open_too(monkeypatch: pytest.MonkeyPatch) -> 
     assert unseal_key(old, "x").public == key.public
 
 
-def test_passphrases_that_protect_nothing(key: PrivateKey, document: dict[str, Any]) -> None:
+def test_empty_or_weak_passphrase_is_refused(key: PrivateKey, document: dict[str, Any]) -> None:
     for passphrase, code in (("", "passphrase_empty"), ("seven77", "passphrase_short")):
         with pytest.raises(KeystoreError) as caught:
             seal_key("dms", key, passphrase)
@@ -110,12 +112,12 @@ def test_passphrases_that_protect_nothing(key: PrivateKey, document: dict[str, A
 
 
 @pytest.mark.parametrize("name", ["", "a/b", "../dms", "x" * 65, "new\nline", ".hidden"])
-def test_names_that_are_no_file_names(name: str, key: PrivateKey) -> None:
+def test_key_name_that_is_no_valid_file_name_is_refused(name: str, key: PrivateKey) -> None:
     with pytest.raises(KeystoreError):
         seal_key(name, key, PASSPHRASE)
 
 
-def test_an_altered_ciphertext(document: dict[str, Any]) -> None:
+def test_altered_ciphertext_fails_the_mac_check(document: dict[str, Any]) -> None:
     text = document["crypto"]["ciphertext"]
     document["crypto"]["ciphertext"] = ("0" if text[0] != "0" else "1") + text[1:]
     with pytest.raises(KeystoreError) as caught:
@@ -148,7 +150,7 @@ def test_an_altered_ciphertext(document: dict[str, Any]) -> None:
         (("crypto", "kdfparams", "salt"), None),
     ],
 )
-def test_hostile_members_are_refused_before_any_work(
+def test_malicious_keystore_fields_are_refused_before_key_derivation(
     document: dict[str, Any], monkeypatch: pytest.MonkeyPatch, where: tuple[str, ...], value: object
 ) -> None:
     def no_work(*_: object) -> bytes:
@@ -166,7 +168,7 @@ def test_hostile_members_are_refused_before_any_work(
 
 
 @pytest.mark.parametrize("data", [b"", b"[]", b"{", b"\xff\xfe", b"[" * 10_000, b" " * 20_000])
-def test_files_that_hold_no_key(tmp_path: Path, data: bytes) -> None:
+def test_file_without_a_valid_keystore_is_refused(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "dms.json"
     path.write_bytes(data)
     with pytest.raises(KeystoreError):

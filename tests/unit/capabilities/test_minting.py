@@ -105,7 +105,7 @@ def test_request_carries_the_delegation_for_its_reply() -> None:
         caller.require(DIDS["nodeid"], DIDS["actor"], [reply_to], SOON + 1)
 
 
-def test_a_broadcast() -> None:
+def test_broadcast_tokens_authorize_only_their_topic() -> None:
     sender = bob(provide=[token("org", "bob", "/broadcast", topics=["/nunet"])])
     hearer = CapabilityContext(DIDS["node"], require=[token("node", "org", "/broadcast", topics=["/nunet"])])
     blob = sender.provide_broadcast(
@@ -122,7 +122,7 @@ def test_a_broadcast() -> None:
 
 
 @pytest.mark.parametrize("useful", ["node", "unit"])
-def test_a_message_has_no_more_tokens_than_its_receiver_reads(useful: str) -> None:
+def test_provided_tokens_fit_the_receivers_limit_and_include_the_useful_one(useful: str) -> None:
     """The only token that counts comes last: from the receiver itself, or from the issuer whom it trusts."""
     keys = [PrivateKey.generate() for _ in range(40)] if useful == "node" else [KEYS["org"]] * 40
     others = [

@@ -7,7 +7,7 @@ import json
 from capabilities.audit.rules import REMOVED, redact_secrets
 
 
-def test_nothing_of_a_workload_but_the_names_of_its_variables() -> None:
+def test_workload_is_redacted_except_for_variable_names() -> None:
     execution = {"environment": ["DB_PASSWORD=hunter2"], "cmd": ["run", "--key=hunter2"]}
     ensemble = {"V1": {"allocations": {"a": {"execution": execution}}, "scripts": {"s": "aHVudGVyMg=="}}}
     commit = {"EnsembleID": "abc", "Name": "web", "Ensemble": ensemble}
@@ -21,12 +21,12 @@ def test_nothing_of_a_workload_but_the_names_of_its_variables() -> None:
     }
 
 
-def test_what_only_sounds_like_it_stays() -> None:
+def test_fields_that_only_resemble_secrets_are_not_redacted() -> None:
     kept = {"EnsembleID": "abc", "environment": "production", "Reason": "new disks", "Count": 2}
     assert redact_secrets(kept) == kept
 
 
-def test_an_address_is_kept_without_its_password() -> None:
+def test_password_is_removed_from_urls() -> None:
     given = {"url": "https://bob:S3cr3t@logs.example.org/dms", "Note": "see http://host:80/a@b"}
     assert redact_secrets(given) == {
         "url": f"https://bob:{REMOVED}@logs.example.org/dms",

@@ -24,7 +24,7 @@ PATHS = st.lists(SEGMENTS.map(lambda parts: "/" + "/".join(parts)), max_size=8)
 
 
 @given(PATHS)
-def test_the_normal_form_allows_the_same_with_nothing_twice(paths):
+def test_normalized_capabilities_are_equivalent_and_not_redundant(paths):
     short = normalize_capabilities(paths)
     assert covered(short, paths)
     assert covered(tuple(paths), short)
@@ -34,14 +34,14 @@ def test_the_normal_form_allows_the_same_with_nothing_twice(paths):
 
 
 @given(PATHS, PATHS)
-def test_what_is_missing_is_what_is_not_covered(held, wanted):
+def test_missing_capabilities_are_exactly_the_uncovered_ones(held, wanted):
     lacking = list_missing_capabilities(held, wanted)
     assert covered((*held, *lacking), wanted)
     assert all(not covered(tuple(held), [path]) for path in lacking)
     assert has_same_capabilities(held, (*held, *normalize_capabilities(held)))
 
 
-def test_each_built_in_role_holds_what_the_one_before_it_holds():
+def test_each_built_in_role_includes_the_previous_role():
     order = [BUILT_IN_ROLES[name].capabilities for name in (VIEWER, DEPLOYER, OPERATOR, ADMIN)]
     for less, more in zip(order, order[1:], strict=False):
         assert list_missing_capabilities(more, less) == ()
@@ -50,7 +50,7 @@ def test_each_built_in_role_holds_what_the_one_before_it_holds():
         assert check_capability_paths(built.capabilities) == []
 
 
-def test_bad_names_and_paths_are_said():
+def test_invalid_role_names_and_capability_paths_are_reported():
     assert [check_role_name(name) == [] for name in ("a", "on-call2", "A", "", "1a", "a b", "x" * 33)] == [
         True,
         True,

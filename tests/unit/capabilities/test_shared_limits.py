@@ -38,14 +38,14 @@ def has_room(supply: SharedSupply, holder: Holder = ALICE) -> bool:
     return False
 
 
-def test_a_refusal_names_the_part_and_the_setting() -> None:
+def test_refusal_names_the_users_share_and_the_setting() -> None:
     with process().hold_slot(ALICE), pytest.raises(Refusal) as refused:
         process().acquire(ALICE)
     assert "you have 1, and your part is 1. The site has 2 (DMS_LOG_FOLLOWERS_MAX)" in refused.value.detail
     assert (refused.value.status, refused.value.hint) == (429, "close one")
 
 
-def test_parts_and_groups_are_those_of_one_process(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shares_across_processes_match_those_of_a_single_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "log_followers_max", 64)
     processes, counts = [process(), process(), process()], []
     with ExitStack() as stack:
@@ -58,14 +58,14 @@ def test_parts_and_groups_are_those_of_one_process(monkeypatch: pytest.MonkeyPat
     assert counts == [16, 8, 4, 18]
 
 
-def test_of_many_at_once_exactly_the_part_gets_in(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_acquirers_get_exactly_the_allowed_share(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "log_followers_max", 20)
     with ThreadPoolExecutor(30) as pool:
         takes = [pool.submit(supply.acquire, ALICE) for supply in [process(), process(), process()] * 10]
     assert len([take.result()() for take in takes if take.exception() is None]) == 10
 
 
-def test_giving_back_twice_frees_only_one() -> None:
+def test_releasing_twice_frees_only_one_slot() -> None:
     supply = process()
     release = supply.acquire(ALICE)
     release()
@@ -74,14 +74,14 @@ def test_giving_back_twice_frees_only_one() -> None:
         assert not has_room(supply)
 
 
-def test_who_waits_gets_what_another_process_gives_back() -> None:
+def test_waiter_gets_the_slot_that_another_process_releases() -> None:
     with ThreadPoolExecutor(1) as pool:
         with process().hold_slot(ALICE):
             waiting = pool.submit(process().acquire, ALICE, 30)
         waiting.result(10)()
 
 
-def test_what_is_held_counts_again_after_the_cache_was_wiped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_held_slots_count_again_after_the_cache_was_wiped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "supply_lease_s", 1.0)
     with process().hold_slot(ALICE):
         cache.clear()
@@ -89,7 +89,7 @@ def test_what_is_held_counts_again_after_the_cache_was_wiped(monkeypatch: pytest
         assert not has_room(process())
 
 
-def test_a_place_that_was_just_given_back_is_taken_without_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_just_released_slot_is_reused_without_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supplies, "LINGER_S", 5.0)
     supply = process()
     assert has_room(supply)
@@ -98,7 +98,7 @@ def test_a_place_that_was_just_given_back_is_taken_without_the_cache(monkeypatch
     assert not has_room(process())
 
 
-def test_the_thread_ends_with_the_last_lease() -> None:
+def test_background_thread_ends_with_the_last_lease() -> None:
     before = set(threading.enumerate())
     with process().hold_slot(ALICE):
         (thread,) = [one for one in set(threading.enumerate()) - before if one.name == "supply-lease"]
@@ -106,7 +106,7 @@ def test_the_thread_ends_with_the_last_lease() -> None:
     assert not thread.is_alive()
 
 
-async def test_the_loop_runs_while_a_take_waits_and_a_cancelled_take_holds_nothing() -> None:
+async def test_async_acquire_does_not_block_the_loop_and_cancelling_holds_nothing() -> None:
     supply = process()
     with hold_cache_lock(supply.setting):
         taking = asyncio.create_task(supply.aacquire(ALICE))
@@ -126,7 +126,7 @@ def test_processes_spend_from_one_bucket() -> None:
     assert second.spend("a", needs=1) == 0.0
 
 
-def test_a_clock_that_is_set_back_keeps_no_bucket_empty() -> None:
+def test_clock_set_back_does_not_keep_a_bucket_empty() -> None:
     now = [10_000.0]
     buckets = SharedBuckets("test", 1, 1, lambda: now[0])
     buckets.spend()

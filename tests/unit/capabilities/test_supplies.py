@@ -15,19 +15,19 @@ def fill(holdings: Holdings, holder: Holder, total: int) -> int:
     return holdings.count_held(holder)
 
 
-def test_each_gets_half_of_what_the_others_leave() -> None:
+def test_each_user_can_hold_half_of_what_the_others_leave() -> None:
     holdings = Holdings()
     assert [fill(holdings, (person,), 64) for person in range(8)] == [32, 16, 8, 4, 2, 1, 1, 0]
 
 
-def test_many_members_get_no_more_than_the_part_of_their_group() -> None:
+def test_group_members_together_cannot_exceed_the_group_share() -> None:
     holdings = Holdings()
     assert [fill(holdings, ("site", person), 64) for person in range(8)] == [16, 8, 4, 2, 1, 1, 0, 0]
     assert fill(holdings, ("alice",), 64) == 16
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_all_together_never_hold_more_than_there_is(seed: int) -> None:
+def test_total_holdings_never_exceed_the_supply(seed: int) -> None:
     chance, holdings = random.Random(seed), Holdings()
     total, held = chance.randint(1, 40), list[Holder]()
     for _ in range(1_000):

@@ -37,7 +37,7 @@ def spelled(at: datetime) -> list[str]:
 
 @seed(20261220)
 @given(MOMENTS)
-def test_a_moment_is_the_same_in_every_spelling_and_by_every_way_in(at: datetime) -> None:
+def test_timestamp_parses_the_same_in_every_format_and_entry_point(at: datetime) -> None:
     wanted = at.replace(microsecond=0)
     for text in spelled(at):
         assert times.parse_time_or_span("When", text, NOW) == wanted
@@ -60,7 +60,7 @@ def _iso(text: str) -> datetime | None:
 
 @seed(20261220)
 @given(SPANS)
-def test_a_span_is_as_long_wherever_it_is_written(parts: dict[str, int]) -> None:
+def test_duration_parses_the_same_in_every_entry_point(parts: dict[str, int]) -> None:
     text = "".join(f"{number}{unit}" for unit, number in parts.items())
     exactly = sum(number * times.UNITS_NS[unit] for unit, number in parts.items())
     assert parse_duration_ns(text) == exactly
@@ -74,7 +74,7 @@ def test_a_span_is_as_long_wherever_it_is_written(parts: dict[str, int]) -> None
 
 @seed(20261220)
 @given(st.text(st.sampled_from("0123456789-+:.TZ smhdw"), max_size=24))
-def test_whatever_is_none_is_refused_everywhere(text: str) -> None:
+def test_invalid_time_or_duration_is_refused_by_every_entry_point(text: str) -> None:
     span, moment = times.parse_span_seconds(text), times.parse_timestamp(text)
     assert span is None or moment is None
     if span is None:
@@ -91,7 +91,7 @@ def test_whatever_is_none_is_refused_everywhere(text: str) -> None:
                 _parse_expiry_ns(None, text)
 
 
-def test_a_bare_number_is_seconds_where_it_was() -> None:
+def test_seconds_option_accepts_a_bare_number_or_a_duration() -> None:
     assert Seconds(0).convert("90", None, None) == 90
     assert Seconds(0).convert("1m30s", None, None) == 90
     with pytest.raises(click.BadParameter):

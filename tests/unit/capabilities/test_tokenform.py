@@ -87,7 +87,7 @@ def test_malformed_token_list_is_rejected(blob: bytes) -> None:
     assert caught.value.code == "bad_token"
 
 
-def test_the_list_is_bounded() -> None:
+def test_oversized_token_list_is_rejected() -> None:
     with pytest.raises(TokenError) as caught:
         TokenList.parse(b'{"tok":[]}' + b" " * 16_384)
     assert caught.value.code == "blob_too_big"
@@ -145,7 +145,7 @@ def test_malformed_token_is_rejected(member: str, value: object) -> None:
     assert caught.value.detail
 
 
-def test_chains_are_bounded() -> None:
+def test_overlong_token_chain_is_rejected() -> None:
     leaf = token("org", "unit", "/dms")
     for _ in range(31):
         leaf = token("org", "unit", "/dms", chain=leaf)
@@ -177,7 +177,7 @@ def test_random_documents_never_crash(document: Any) -> None:
         assert error.code == "bad_token"
 
 
-def test_issue_refuses_what_parse_would() -> None:
+def test_issuing_rejects_the_same_fields_as_parsing() -> None:
     bad: list[dict[str, Any]] = [
         {"action": "grant"},
         {"action": "broadcast", "audience": DIDS["node"]},

@@ -12,7 +12,7 @@ from dmsweb.home import Home
 from dmsweb.launch import control
 
 
-def test_the_version_is_said_alike_everywhere(tmp_path):
+def test_api_status_and_cli_report_the_same_version(tmp_path):
     assert get_release_version() == RELEASE
     assert settings.SPECTACULAR_SETTINGS["VERSION"] == RELEASE
     assert control.read_site_status(Home(tmp_path))["version"] == RELEASE
@@ -31,5 +31,5 @@ def test_the_version_is_said_alike_everywhere(tmp_path):
         ("\u0661.\u0662.\u0663", "0.2.0", False),
     ],
 )
-def test_a_site_whose_version_says_nothing_counts_as_old(told, wanted, enough):
+def test_missing_or_unparsable_version_counts_as_old(told, wanted, enough):
     assert is_version_at_least(told, wanted) is enough

@@ -27,15 +27,15 @@ from tests.unit.capabilities.people import Wallet
         (b"hello", "1c8aff950685c2ed4bc3174f3472287b56d9517b9c948127319a09a7a36deac8"),
     ],
 )
-def test_keccak_by_its_published_values(data: bytes, digest: str) -> None:
+def test_keccak_matches_the_published_digests(data: bytes, digest: str) -> None:
     assert keccak256(data).hex() == digest
 
 
-def test_keccak_over_more_than_one_block() -> None:
+def test_keccak_digests_differ_across_block_boundaries() -> None:
     assert len({keccak256(bytes(size)) for size in range(130, 280)}) == 150
 
 
-def test_ethereum() -> None:
+def test_ethereum_key_verifies_only_wallet_style_signatures() -> None:
     wallet = Wallet()
     key, signature = wallet.public, wallet.sign(b"hello")
     assert key.verify(b"hello", signature)
@@ -45,7 +45,7 @@ def test_ethereum() -> None:
     assert not wallet.plain.public.verify(b"hello", signature)
 
 
-def test_ethereum_as_others_sign() -> None:
+def test_ethereum_signature_from_the_web3js_example_verifies() -> None:
     """The example of web3.js's documentation."""
     wallet = ec.derive_private_key(
         0x4C0883A69102937D6231471B5DBB6204FE5129617082792AE468D01A3F362318, ec.SECP256K1()
@@ -58,7 +58,7 @@ def test_ethereum_as_others_sign() -> None:
 
 
 @pytest.mark.parametrize("signer", [Wallet(), Wallet().plain], ids=["ethereum", "secp256k1"])
-def test_a_signature_has_one_form(signer: Signer) -> None:
+def test_malleated_or_truncated_signature_is_rejected(signer: Signer) -> None:
     key, good = signer.public, signer.sign(b"m")
     assert key.verify(b"m", good)
     r, s = decode_dss_signature(good)
@@ -76,7 +76,7 @@ def _cose(protected: bytes, signature: bytes, payload: bytes = b"\xf6") -> bytes
 
 
 @pytest.mark.parametrize("size", [5, 23, 24, 255, 256, 70_000])
-def test_cardano(size: int) -> None:
+def test_cardano_signature_verifies_only_when_intact(size: int) -> None:
     wallet, message = PrivateKey.generate(), b"m" * size
     key = PublicKey(KeyType.Cardano, wallet.public.raw)
     protected = b"\xa1\x01\x27"
@@ -98,7 +98,7 @@ def test_cardano(size: int) -> None:
 
 
 @pytest.mark.parametrize("hostile", [b"\x84" * 5000, b"\x9f\xff", b"\x84\x5b" + b"\xff" * 8, b"\x84\x40\xbb"])
-def test_hostile_cbor_is_just_wrong(hostile: bytes) -> None:
+def test_malicious_cbor_signature_fails_verification_without_raising(hostile: bytes) -> None:
     key = PublicKey(KeyType.Cardano, PrivateKey.generate().public.raw)
     assert not key.verify(b"m", hostile)
     assert not key.verify(b"m", hostile + bytes(70_000))

@@ -48,7 +48,7 @@ def sealed(*counts: int) -> list[list[int]]:
     return made
 
 
-def test_what_is_written_is_sealed_once_and_verifies(here: House) -> None:
+def test_audit_entries_are_sealed_once_and_verify(here: House) -> None:
     assert seals.verify_audit_log().faults == ()
     sealed(3, 1)
     assert seals.seal_pending_entries() == 0
@@ -63,7 +63,7 @@ def test_what_is_written_is_sealed_once_and_verifies(here: House) -> None:
     assert AuditSeal.objects.get(number=3).previous == verdict.head
 
 
-def test_a_great_many_are_sealed_in_batches(here: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_entries_are_sealed_in_batches(here: House, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(seals, "NUMBERS", NUMBERS.__class__(audit_seal_entries=4))
     write(10)
     assert seals.seal_pending_entries() == 10
@@ -80,7 +80,7 @@ CHANGES = ("actor", "path", "outcome", "reason", "source", "remote_addr", "reque
     batch=st.integers(0, 2),
     place=st.integers(0, 2),
 )
-def test_every_single_change_is_found(here: House, what: str, batch: int, place: int) -> None:
+def test_verification_detects_every_single_tampering(here: House, what: str, batch: int, place: int) -> None:
     AuditEntry.objects.all().delete()
     AuditSeal.objects.all().delete()
     made = sealed(3, 3, 3)
@@ -127,7 +127,7 @@ def test_every_single_change_is_found(here: House, what: str, batch: int, place:
         assert {(fault.seal, fault.entry) for fault in verdict.faults} >= {(number, key)}
 
 
-def test_what_has_gone_with_its_age_is_no_fault(here: House) -> None:
+def test_entries_removed_by_retention_do_not_fail_verification(here: House) -> None:
     old = timezone.now() - timedelta(seconds=NUMBERS.audit_kept_s) - DAY
     write(4)
     AuditEntry.objects.update(at=old)
@@ -147,7 +147,7 @@ def test_what_has_gone_with_its_age_is_no_fault(here: House) -> None:
     assert "missing" in seals.verify_audit_log().faults[0].what
 
 
-def test_the_log_is_read_filtered(here: House) -> None:
+def test_audit_log_can_be_filtered(here: House) -> None:
     write(2, "/test/a")
     write(1, "/test/a/b")
     write(1, "/test/ab")
@@ -163,7 +163,7 @@ def test_the_log_is_read_filtered(here: House) -> None:
         list(iter_audit_entries(since="soon"))
 
 
-def test_the_first_missing_seals_are_named() -> None:
+def test_empty_seal_chain_is_valid_and_truncated_leaves_are_rejected() -> None:
     assert [fault.what for fault in check_seal_chain([], expected=1)] == []
     with pytest.raises(ValueError, match="incomplete"):
         list(unpack_leaves(b"123"))

@@ -27,7 +27,7 @@ def count(home: Path) -> Path:
     return home / "run" / "metrics"
 
 
-def test_a_process_counts_on_in_the_files_of_one_that_has_ended(tmp_path: Path) -> None:
+def test_new_process_reuses_the_counter_files_of_an_ended_one(tmp_path: Path) -> None:
     count(tmp_path)
     folder, sums = count(tmp_path), CollectorRegistry()
     MultiProcessCollector(sums, str(folder))
@@ -35,7 +35,7 @@ def test_a_process_counts_on_in_the_files_of_one_that_has_ended(tmp_path: Path) 
     assert len(list(folder.glob("*.db"))) == 2
 
 
-def test_the_files_of_counters_have_their_room_from_the_start(tmp_path: Path) -> None:
+def test_counter_files_are_preallocated_on_disk(tmp_path: Path) -> None:
     files = sorted(count(tmp_path).glob("*.db"))
     assert [path.name.partition("_")[0] for path in files] == ["counter", "histogram"]
     # A file with holes would need room when it is written, which is not there on a full disk.

@@ -9,7 +9,7 @@ from bench.fuzz import Fuzzer
 pytestmark = pytest.mark.slow
 
 
-def test_nearly_good_messages_are_read_or_refused() -> None:
+def test_mutated_messages_are_parsed_or_refused_without_crashing() -> None:
     outcome = Fuzzer(20_261_126).run(inputs=6_000)
     assert outcome.crashes == []
     assert outcome.inputs == 6_000

@@ -35,7 +35,7 @@ def refused(*args, **kwargs) -> Refusal:
     return caught.value
 
 
-def test_a_root_may_do_everything(here):
+def test_root_may_invoke_any_behavior(here):
     assert ask(here, here.root, payload={"text": "ab", "times": 2}).wire() == {"Text": "abab"}
     assert ask(here, here.node.identity).wire() == {"Text": "a"}
 
@@ -84,7 +84,7 @@ def test_unknown_behavior_refusal_suggests_similar_paths(here):
     assert "/test/echo" in refusal.hint
 
 
-def test_every_bad_field_is_named_at_once(here):
+def test_refusal_lists_every_invalid_field(here):
     refusal = refused(here, here.root, payload={"Times": 99, "Colour": "red"})
     assert refusal.code == "invalid_request"
     assert refusal.status == 400

@@ -234,7 +234,7 @@ def test_an_unknown_behavior_gets_a_signed_error_reply(here):
     assert "/test/echo" not in document["hint"]
 
 
-def test_every_refusal_of_a_stranger_counts_against_their_address(here):
+def test_every_refusal_of_an_unknown_sender_counts_against_their_address(here):
     refusal_limiter = RefusalLimiter(per_s=0.0001, burst=6)
     stranger, friend = Sender(), Sender().trusted()
 

@@ -81,7 +81,7 @@ def common(here: House) -> Other:
     return made
 
 
-def test_ended_peer_is_refused_despite_a_token_from_a_third_site(here: House, common: Other) -> None:
+def test_removed_peer_is_refused_despite_a_token_from_a_third_site(here: House, common: Other) -> None:
     gone = Other(name="gone")
     early = invited(here)
     accepting(here, invited(here, Can=["/test"]), gone)
@@ -116,7 +116,7 @@ def test_ended_peer_is_refused_despite_a_token_from_a_third_site(here: House, co
     assert Peer.objects.get(did=gone.did).via == "invited"
 
 
-def test_ended_peer_loses_root_status_even_after_a_new_invitation(here: House) -> None:
+def test_removed_peer_loses_root_status_even_after_a_new_invitation(here: House) -> None:
     gone = Other()
     services.add_root_anchor(gone.did)
     accepting(here, invited(here), gone)
@@ -149,7 +149,7 @@ def test_access_check_uses_tokens_that_the_peer_presented(here: House, common: O
     assert not allowed(here, met)
 
 
-def test_ended_peers_stay_ended_after_an_upgrade(here: House, common: Other) -> None:
+def test_removed_peers_stay_removed_after_an_upgrade(here: House, common: Other) -> None:
     gone, back = Other(name="gone"), Other(name="back")
     for site in (gone, back):
         accepting(here, invited(here), site)

@@ -85,7 +85,7 @@ def test_signed_envelope_survives_a_round_trip(envelope: Envelope) -> None:
 
 
 @given(ENVELOPES, st.data())
-def test_the_signature_covers_everything(envelope: Envelope, data: st.DataObject) -> None:
+def test_changing_any_envelope_field_breaks_the_signature(envelope: Envelope, data: st.DataObject) -> None:
     signed = envelope.sign(ALICE if envelope.sender == A else BOB)
     other = data.draw(ENVELOPES)
     for name in (
@@ -128,7 +128,7 @@ def test_verification_fails_without_signature_or_sender() -> None:
         assert caught.value.status == 401
 
 
-def test_only_the_sender_signs() -> None:
+def test_signing_with_a_key_other_than_the_senders_is_refused() -> None:
     with pytest.raises(EnvelopeError) as caught:
         hello().sign(ALICE)
     assert caught.value.code == "invalid_security_context"
@@ -169,7 +169,7 @@ def test_lone_surrogate_verifies_as_the_replacement_character() -> None:
         (("be",), "x" * 2000),
     ],
 )
-def test_types_are_strict(path: tuple[str, ...], value: object) -> None:
+def test_envelope_field_of_the_wrong_type_is_rejected(path: tuple[str, ...], value: object) -> None:
     document = hello(capabilities=b"{}").sign(BOB).document()
     target = document
     for name in path[:-1]:
@@ -193,7 +193,7 @@ def test_random_bytes_never_crash(data: bytes) -> None:
         return
 
 
-def test_the_size_is_bounded() -> None:
+def test_oversized_envelope_is_rejected() -> None:
     assert code_of(b'{"x":"' + b"a" * (1 << 20) + b'"}') == "invalid_message"
     Envelope.parse(b'{"x":"' + b"a" * ((1 << 20) - 8) + b'"}')
 

@@ -60,7 +60,7 @@ def test_release_without_acquire_changes_nothing():
     assert limiter.count_active() == {"public": 0, "broadcast": 0}
 
 
-def test_limits_can_be_exchanged_while_handlers_run():
+def test_limits_can_be_replaced_while_handlers_run():
     limiter = ConcurrencyLimiter(SMALL)
     limiter.acquire("/public/hello")
     limiter.configure(ConcurrencyLimits(public_allow=1, public_acquire=1))
@@ -77,7 +77,7 @@ def test_contradicting_limits_are_refused(numbers):
 
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from(["", "a", "b", "wide"])), max_size=60))
-def test_the_counts_never_leave_their_bounds(steps):
+def test_active_handler_counts_never_exceed_their_limits(steps):
     limiter = ConcurrencyLimiter(SMALL)
     held: list[str] = []
     for acquire, topic in steps:

@@ -52,7 +52,7 @@ def told(here: House) -> list[str]:
     return [row.title for row in rows]
 
 
-def test_a_lost_node_is_told_once_for_each_loss_and_a_stopped_one_never(here: House) -> None:
+def test_lost_node_notifies_once_per_loss_and_stopped_node_never(here: House) -> None:
     node, stopped = make_node(), make_node("stopped")
     record_heartbeat(stopped, timezone.now(), starting=True)
     mark_node_offline(stopped, timezone.now())
@@ -71,7 +71,7 @@ def test_a_lost_node_is_told_once_for_each_loss_and_a_stopped_one_never(here: Ho
     ("agreed", "silent_min", "has_work", "lost"),
     [(True, 1, False, False), (True, 4, False, True), (False, 4, False, False), (False, 1, True, True)],
 )
-def test_a_silent_site_is_lost_if_it_matters_here(
+def test_silent_site_is_reported_lost_only_if_this_site_depends_on_it(
     here: House, agreed: bool, silent_min: int, has_work: bool, lost: bool
 ) -> None:
     there = Provider()
@@ -91,7 +91,7 @@ def test_a_silent_site_is_lost_if_it_matters_here(
             assert told(here) == [*returned, f"The site {peer} is lost"] * lost
 
 
-def test_a_disk_that_swings_around_the_mark_is_one_notice(
+def test_disk_usage_hovering_around_the_threshold_sends_one_notice(
     here: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = []
@@ -104,7 +104,7 @@ def test_a_disk_that_swings_around_the_mark_is_one_notice(
     assert compute_disk_used_percent(0, 0) == 0
 
 
-def test_a_firewall_that_fails_is_told_unless_that_is_accepted(here: House, settings) -> None:
+def test_failing_firewall_notifies_unless_the_failure_is_accepted(here: House, settings) -> None:
     settings.FIREWALL, found = True, []
     for holds in (True, False, False, True, False, True):
         record_firewall_verification(
@@ -123,7 +123,7 @@ def test_a_firewall_that_fails_is_told_unless_that_is_accepted(here: House, sett
     ("life_h", "left_h", "soon"),
     [(90 * 24, 29 * 24, False), (90 * 24, 14 * 24, True), (12, 3.5, False), (12, 2, True), (12, -1, True)],
 )
-def test_a_certificate_ends_soon_only_after_a_proxy_would_have_renewed_it(
+def test_certificate_expires_soon_only_after_its_usual_renewal_time(
     life_h: float, left_h: float, soon: bool
 ) -> None:
     end = datetime(2026, 6, 1, tzinfo=UTC)
@@ -133,7 +133,7 @@ def test_a_certificate_ends_soon_only_after_a_proxy_would_have_renewed_it(
     )
 
 
-def test_the_certificate_at_the_address_of_the_site_is_read_and_told_once(
+def test_expiring_certificate_at_the_public_url_notifies_once(
     here: House, settings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(certificates, "NUMBERS", replace(NUMBERS, certificate_answer_s=5.0))
@@ -147,14 +147,14 @@ def test_the_certificate_at_the_address_of_the_site_is_read_and_told_once(
     assert certificates.fetch_certificate_validity(settings.DMS_PUBLIC_URL) is None
 
 
-def test_the_own_certificate_is_read_from_its_file(tmp_path: Path) -> None:
+def test_own_certificate_validity_is_read_from_its_file(tmp_path: Path) -> None:
     validity = certificates.read_certificate_validity(TlsProxy(tmp_path, age=timedelta(days=80)).certificate)
     assert validity is not None
     assert validity.expires_soon(timezone.now())
     assert certificates.read_certificate_validity(tmp_path / "key.pem") is None
 
 
-def test_a_grant_that_ends_soon_is_told_once(here: House) -> None:
+def test_expiring_grant_notifies_once(here: House) -> None:
     services.grant_capabilities(here.node.identity, here.person.did, ["/public"], timedelta(days=100))
     for days, expected in ((80, 0), (90, 1), (91, 0)):
         alarms.notify_expiring_grants(timezone.now() + timedelta(days=days))
@@ -162,7 +162,7 @@ def test_a_grant_that_ends_soon_is_told_once(here: House) -> None:
     assert Notice.objects.get().title.startswith("A grant to person ends on ")
 
 
-def test_a_grant_of_another_site_to_this_one_is_told_before_it_ends(here: House) -> None:
+def test_expiring_grant_from_another_site_notifies_before_it_ends(here: House) -> None:
     known(here, Provider())
     monitor.grants()
     assert told(here) == []

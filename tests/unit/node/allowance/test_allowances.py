@@ -27,7 +27,7 @@ PATHS = st.lists(NAMES, min_size=1, max_size=4).map(lambda parts: "/" + "/".join
 
 
 @given(PATHS, st.booleans(), st.booleans())
-def test_a_path_is_allowed_as_it_is_written_and_reading_is_the_least(
+def test_path_allowance_covers_that_path_and_implies_read_only_access(
     path: str, ro: bool, asks_ro: bool
 ) -> None:
     allowance, reasons = parse_allowance("host_paths", path + (":ro" if ro else ""))
@@ -55,11 +55,11 @@ def test_a_path_is_allowed_as_it_is_written_and_reading_is_the_least(
         ("host_paths", "/srv\n", ""),
     ],
 )
-def test_what_is_wrong_is_said_with_its_field(name: str, path: str, field: str) -> None:
+def test_invalid_allowance_is_reported_with_its_field(name: str, path: str, field: str) -> None:
     assert [reason.path for reason in parse_allowance(name, path)[1]] == ([field] if field else [])
 
 
-def test_the_command_can_be_pasted() -> None:
+def test_suggested_allow_command_is_shell_quoted() -> None:
     said = AllowanceHint("bob", "alice", "box 2").to("host_paths /srv/my media:ro")
     assert (
         said
@@ -70,7 +70,7 @@ def test_the_command_can_be_pasted() -> None:
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.timeout(600)  # it takes most migrations back, and applies them again
 @pytest.mark.long
-def test_what_an_earlier_release_allowed_is_for_everybody() -> None:
+def test_migrated_allowances_apply_to_everybody() -> None:
     def migrated(name: str = "") -> None:
         executor = MigrationExecutor(connection)
         executor.migrate([("node", name)] if name else executor.loader.graph.leaf_nodes())

@@ -37,7 +37,7 @@ ADDRESSES = {
 
 
 @pytest.mark.parametrize("text", ADDRESSES)
-def test_an_address_is_read_in_restics_notation(text):
+def test_repository_address_is_parsed_in_restic_notation(text):
     assert parse_repository_address(text) == ADDRESSES[text]
 
 
@@ -45,13 +45,13 @@ def test_an_address_is_read_in_restics_notation(text):
     "text",
     ["", "backups", "rclone:x:y", "s3:https://kim:hidden@host/b", "sftp://kim@-oX/a", "sftp://k@h:99999/a"],
 )
-def test_another_address_is_refused_without_being_quoted(text):
+def test_unsupported_address_is_refused_without_echoing_it(text):
     with pytest.raises(Refusal) as refused:
         parse_repository_address(text)
     assert "hidden" not in str(refused.value.to_problem()) and "s3:https://HOST/BUCKET" in refused.value.hint
 
 
-def test_no_address_brings_an_option_or_a_command_to_ssh():
+def test_address_cannot_inject_an_ssh_option_or_command():
     chance, read = random.Random(38), 0
     for _ in range(5000):
         letters = list(chance.choice(list(ADDRESSES)))
@@ -67,12 +67,12 @@ def test_no_address_brings_an_option_or_a_command_to_ssh():
 
 
 @pytest.mark.parametrize("pair", [("", ""), ("access", ""), ("", "secret"), ("access", " ")])
-def test_s3_is_refused_without_both_keys_so_that_restic_looks_for_none(pair):
+def test_s3_repository_is_refused_without_both_keys(pair):
     with pytest.raises(Refusal, match="access key and its secret key"):
         RepositoryLocation("s3:http://127.0.0.1:9/bucket", "key", *pair).validate()
 
 
-def test_a_host_key_is_found_in_the_output_of_a_scan():
+def test_host_key_is_parsed_from_ssh_keyscan_output():
     assert (
         parse_ssh_host_key("# nas:22 SSH-2.0\nnas ssh-ed25519 AAAAC3Nz+/= root@nas\n")
         == "ssh-ed25519 AAAAC3Nz+/="
@@ -90,12 +90,12 @@ def test_nightly_backups_thin_out_to_days_weeks_and_months():
     ]
 
 
-def test_a_long_pause_or_a_wrong_clock_deletes_no_more():
+def test_long_pause_or_wrong_clock_prunes_no_additional_snapshots():
     later = select_snapshots_to_keep(NIGHTS, USUAL, now=NOW + timedelta(days=3000), zone=UTC, ended=False)
     assert later == select_snapshots_to_keep(NIGHTS, USUAL, now=NOW, zone=UTC, ended=False)
 
 
-def test_the_backups_of_a_deleted_volume_go_when_the_longest_rule_has_passed():
+def test_backups_of_a_deleted_volume_expire_after_the_longest_keep_rule():
     left = [
         select_snapshots_to_keep(NIGHTS, USUAL, now=NOW + timedelta(days=days), zone=UTC, ended=True)
         for days in (185, 186)
@@ -103,7 +103,7 @@ def test_the_backups_of_a_deleted_volume_go_when_the_longest_rule_has_passed():
     assert left == [{NIGHTS[0]}, set()]
 
 
-def test_a_day_is_one_of_the_schedules_time_zone():
+def test_daily_keep_rule_uses_the_time_zone_of_the_schedule():
     times, keep = [NOW - timedelta(hours=hours) for hours in (11, 13)], KeepPolicy(7, 0, 0, timedelta())
     counts = [
         len(select_snapshots_to_keep(times, keep, now=NOW, zone=zone, ended=False))
@@ -122,7 +122,7 @@ def test_the_newest_backup_always_stays_and_a_second_pruning_deletes_nothing():
         assert select_snapshots_to_keep(list(staying), keep, now=NOW, zone=UTC, ended=False) == staying
 
 
-def test_a_restore_takes_the_newest_snapshot_of_the_site_and_never_guesses_between_sites():
+def test_restore_picks_the_newest_snapshot_and_refuses_an_ambiguous_site():
     old, new = (
         ListedSnapshot(name, "site", NIGHTS[age], SnapshotTags("did:a"))
         for name, age in (("aa", 2), ("ab", 1))
@@ -144,7 +144,7 @@ def test_a_restore_takes_the_newest_snapshot_of_the_site_and_never_guesses_betwe
         assert "--list" in refused.value.hint
 
 
-def test_a_fault_of_restic_holds_no_credential():
+def test_restic_error_is_stripped_of_credentials():
     location = RepositoryLocation("s3:http://127.0.0.1:9/bucket", "the-key", "the-access", "the-secret")
     said = '{"message_type":"exit_error","code":1,"message":"Fatal: odd: the-key the-access the-secret"}'
     assert build_restic_refusal(said, location).detail == "restic failed: odd: *** *** ***"

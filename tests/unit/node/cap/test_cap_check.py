@@ -63,7 +63,7 @@ def lets_in(here: House, sender: Sender, *brought: Token) -> bool:
     return reply.get("Text") == sender.did
 
 
-def test_a_blocked_site_may_do_nothing_whatever_it_holds(here: House) -> None:
+def test_blocked_site_is_denied_despite_its_tokens(here: House) -> None:
     sender = Sender().trusted()
     assert lets_in(here, sender)
     assert check(here, sender.did)["Allowed"]
@@ -90,7 +90,7 @@ def test_a_blocked_site_may_do_nothing_whatever_it_holds(here: House) -> None:
         (0, {"by": STRANGER}, False),
     ],
 )
-def test_what_is_brought_along_counts_as_at_the_door(
+def test_check_treats_presented_tokens_as_message_authorization_does(
     here: House, depth: int, more: dict[str, Any], allowed: bool
 ) -> None:
     sender, more = Sender(), dict(more)
@@ -105,7 +105,7 @@ def test_what_is_brought_along_counts_as_at_the_door(
     assert check(here, sender.did)["Allowed"] == allowed
 
 
-def test_a_chain_that_is_too_long_for_the_anchor_does_not_count(here: House) -> None:
+def test_chain_deeper_than_the_anchor_allows_is_denied(here: House) -> None:
     sender, unit = Sender(), PrivateKey.generate()
     contexts.add_anchors("dms", require=[given(here.key, encode_did_key(ORG.public), depth=1)])
     first = given(ORG, encode_did_key(unit.public))
@@ -114,7 +114,7 @@ def test_a_chain_that_is_too_long_for_the_anchor_does_not_count(here: House) -> 
     assert not check(here, sender.did, Provide=token.document())["Allowed"]
 
 
-def test_joined_with_one_site_says_nothing_about_a_stranger(here: House) -> None:
+def test_check_is_known_for_a_joined_site_and_unknown_for_other_sites(here: House) -> None:
     own, joined = here.node.identity.did, Other()
     contexts.add_anchors("dms", provide=[joined.token(own, "/public")])
     yes = check(here, own, "/public/hello", On=joined.did)
@@ -139,7 +139,7 @@ def asked(
         return check(here, own, On=other.did), other
 
 
-def test_whom_another_site_trusts_it_says_itself(here: House) -> None:
+def test_remote_check_returns_the_answer_of_the_other_site(here: House) -> None:
     def yes(envelope: Envelope) -> dict[str, Any]:
         question = envelope.payload()
         return {"Allowed": True, "Why": "so it is", "Chain": [{"key": key_in(question)}], "Commands": ["rm"]}
@@ -158,7 +158,7 @@ def test_whom_another_site_trusts_it_says_itself(here: House) -> None:
     assert "rm" not in answer["Commands"]
 
 
-def test_what_another_site_does_not_say_is_not_known(here: House) -> None:
+def test_remote_check_without_an_answer_is_reported_as_unknown(here: House) -> None:
     own = here.node.identity.did
 
     def refuses(refusal: Refusal) -> Callable[[Envelope], Any]:
@@ -179,7 +179,7 @@ def test_what_another_site_does_not_say_is_not_known(here: House) -> None:
     assert (answer["Allowed"], answer["Known"]) == (False, True)
 
 
-def test_a_chain_of_the_other_site_counts_until_that_says_no(here: House) -> None:
+def test_token_from_the_other_site_counts_until_that_site_denies_access(here: House) -> None:
     own, other = here.node.identity.did, Other()
     contexts.add_anchors("dms", provide=[other.token(own, "/test")])
     upsert_peer(other.record(), Peer.Via.JOINED)

@@ -41,7 +41,7 @@ FIO = {
 }
 
 
-def test_what_the_tools_print_is_read() -> None:
+def test_sysbench_and_fio_output_is_parsed() -> None:
     assert benchmarks.parse_sysbench_cpu(SYSBENCH_CPU) == {
         "value": 1234.56,
         "unit": "events/s",
@@ -61,12 +61,12 @@ def test_what_the_tools_print_is_read() -> None:
     "read", [benchmarks.parse_sysbench_cpu, benchmarks.parse_sysbench_memory, benchmarks.parse_fio_output]
 )
 @pytest.mark.parametrize("text", ["", "{", "{}", '{"jobs": [1]}', "events per second: ."])
-def test_what_cannot_be_read_is_said(read: Any, text: str) -> None:
+def test_unparsable_benchmark_output_raises_an_error(read: Any, text: str) -> None:
     with pytest.raises(benchmarks.BenchmarkOutputError):
         read(text)
 
 
-def test_the_fingerprint_is_the_hardwares() -> None:
+def test_hardware_hash_changes_with_hardware_but_not_with_hostname() -> None:
     facts = FACTS.document()
     assert benchmarks.compute_hardware_hash(facts) == benchmarks.compute_hardware_hash(
         facts | {"hostname": "other"}
@@ -94,7 +94,7 @@ def reserve(node: Node) -> Reservation:
     )
 
 
-def test_a_run_is_asked_for_measured_once_and_registered(node: Node) -> None:
+def test_requested_benchmark_runs_once_and_is_registered(node: Node) -> None:
     row = benchmark.request_benchmark(node, by="did:key:z1")
     assert benchmark.request_benchmark(node).pk == row.pk
     assert benchmark.measure(row.pk)
@@ -106,7 +106,7 @@ def test_a_run_is_asked_for_measured_once_and_registered(node: Node) -> None:
     assert NodeEvent.objects.filter(node=node, kind="benchmark", text="benchmark done").exists()
 
 
-def test_work_is_not_disturbed_unless_asked(node: Node) -> None:
+def test_benchmark_does_not_run_beside_work_unless_forced(node: Node) -> None:
     waiting = benchmark.request_benchmark(node)
     held = reserve(node)
     benchmark.measure(waiting.pk)
@@ -121,7 +121,7 @@ def test_work_is_not_disturbed_unless_asked(node: Node) -> None:
     held.delete()
 
 
-def test_the_sweep_takes_up_fails_and_repeats(node: Node) -> None:
+def test_sweep_resumes_pending_fails_stale_and_repeats_outdated_benchmarks(node: Node) -> None:
     now = timezone.now()
     assert benchmark.sweep_benchmarks(node, now) is None
     row = benchmark.request_benchmark(node)
@@ -139,7 +139,7 @@ def test_the_sweep_takes_up_fails_and_repeats(node: Node) -> None:
     assert "has changed" in again.reason
 
 
-def test_a_machine_that_cannot_be_measured_says_so(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_measurement_is_stored_with_its_reason(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(self: StillProbe, budget_s: float) -> dict[str, Any]:
         raise OSError("no disk")
 
@@ -151,13 +151,13 @@ def test_a_machine_that_cannot_be_measured_says_so(node: Node, monkeypatch: pyte
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_old_figures_are_forgotten(node: Node) -> None:
+def test_retention_deletes_old_benchmark_runs(node: Node) -> None:
     for _ in range(23):
         BenchmarkRun.objects.create(node=node, status="done")
     assert apply_retention_rules(timezone.now()) == {"node.BenchmarkRun": 3}
 
 
-def test_the_behaviors(node: Node) -> None:
+def test_benchmark_behaviors_report_status_results_and_price(node: Node) -> None:
     from capabilities.services import add_root_anchor
 
     me = node.identity

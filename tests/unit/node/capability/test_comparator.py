@@ -22,7 +22,7 @@ JOB = JobRequirements(
 FREE = {"cpu_centicores": 200, "ram_bytes": 1 << 30, "disk_bytes": 1 << 29}
 
 
-def test_each_part_is_better_equal_worse_or_unknown() -> None:
+def test_each_compared_aspect_gets_its_own_verdict() -> None:
     node = Traits(Decimal(2), rtt_ms=1, load=0.5, known=1, free=FREE)
     found = {line.part: line for line in compare_job_with_node(JOB, node).lines}
     assert {name: str(line.verdict) for name, line in found.items()} == {
@@ -43,7 +43,7 @@ def test_each_part_is_better_equal_worse_or_unknown() -> None:
     assert compare_job_with_node(JOB, Traits()).verdict == Verdict.NONE
 
 
-def test_preferences_weigh_the_parts_of_the_rank() -> None:
+def test_preference_weights_change_the_node_ranking() -> None:
     cheap, near = Traits(Decimal(1), rtt_ms=200), Traits(Decimal(2), rtt_ms=1)
     assert compare_job_with_node(JOB, cheap).rank < compare_job_with_node(JOB, near).rank
     settings, faults = preferences.parse_preferences({"prefer": {"price": 0, "rtt": "9"}})
@@ -55,7 +55,7 @@ def test_preferences_weigh_the_parts_of_the_rank() -> None:
     assert "price" in fault.message
 
 
-def test_a_small_class_adds_a_part(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_registered_comparison_aspect_contributes_to_the_rank(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(comparator, "CRITERIA", dict(comparator.CRITERIA))
     monkeypatch.setattr(comparator, "WEIGHTED_CRITERIA", dict(comparator.WEIGHTED_CRITERIA))
 

@@ -33,7 +33,7 @@ def euros(text: str) -> Money:
         ("0 EUR", 4, 8, 1, "free"),
     ],
 )
-def test_a_price_in_words_gives_the_sum_for_an_hour(text, cores, gib, gpus, sum_):
+def test_parsed_rates_give_the_hourly_price_and_round_trip(text, cores, gib, gpus, sum_):
     needed = Resources(cores * 100, gib * GIB, 0, tuple(Gpu(index=number) for number in range(gpus)))
     rates = Rates.parse(text)
     assert rates.compute_hourly_price(needed).words == sum_
@@ -41,7 +41,7 @@ def test_a_price_in_words_gives_the_sum_for_an_hour(text, cores, gib, gpus, sum_
     assert Rates.parse(rates.document()) == rates
 
 
-def test_the_smallest_sum_is_not_free():
+def test_smallest_hourly_price_is_not_rounded_to_zero():
     assert Rates.parse("0.000001 EUR per GiB").compute_hourly_price(Resources(ram_bytes=1)).document() == {
         "amount": "0.000001",
         "currency": "EUR",
@@ -53,24 +53,24 @@ def test_the_smallest_sum_is_not_free():
     ["dear", "1", "1 EUR per GB", "1 EUR per core, 2 USD per GPU", "1 EUR per core, 2 EUR per core", "-1 EUR",
      "0.0000001 EUR per core", "1e12 EUR per core", "NaN EUR", "0,5 EUR", ""],
 )  # fmt: skip
-def test_what_is_no_price_is_refused(text):
+def test_invalid_price_is_refused(text):
     with pytest.raises(InvalidSettingError):
         Rates.parse(text)
 
 
-def test_a_price_of_an_earlier_release_is_the_fixed_part():
+def test_price_from_an_earlier_release_is_read_as_a_fixed_rate():
     stored = {"amount": "0.50", "currency": "EUR"}
     assert Rates.parse(stored).document() == stored
     assert Rates.parse(stored).compute_hourly_price(Resources(400)).document() == stored
 
 
 @given(st.lists(st.decimals("0", "1000000000", places=6), max_size=20))
-def test_a_total_is_exact(amounts):
+def test_total_of_hourly_prices_is_exact(amounts):
     (total,) = HourlyTotal.from_prices([euros("0"), *(Money(amount, "EUR") for amount in amounts)]).amounts
     assert total.amount * 10**6 == sum(int(amount * 10**6) for amount in amounts)
 
 
-def test_the_sum_for_people():
+def test_hourly_total_is_formatted_for_mixed_and_unknown_prices():
     assert HourlyTotal.from_prices([euros("0.1"), euros("0.2"), euros("0.06")]).words == "0.36 EUR an hour"
     assert HourlyTotal.from_prices([euros("0"), Money(Decimal(0), "")]).words == "free"
     assert HourlyTotal.from_prices([euros("1"), Money(Decimal(2), "USD")]).words == "1 EUR and 2 USD an hour"
@@ -81,7 +81,7 @@ def test_the_sum_for_people():
     assert HourlyTotal.from_prices([None, None]).words == HourlyTotal.from_prices([]).words == ""
 
 
-def test_a_limit():
+def test_hourly_total_is_compared_exactly_with_a_price_limit():
     limit = euros("0.30")
     assert not HourlyTotal.from_prices([euros("0.1"), euros("0.2")]).is_above_limit(limit)
     assert HourlyTotal.from_prices([euros("0.1"), euros("0.200001")]).is_above_limit(limit)

@@ -20,29 +20,29 @@ def seen(*addresses: str, at: str = "1.{}.0.1") -> list[AddressObservation]:
     return [AddressObservation(f"peer{index}", at.format(index), one) for index, one in enumerate(addresses)]
 
 
-def test_three_in_different_networks_are_enough_and_two_are_not():
+def test_agreed_address_needs_three_observers_in_different_networks():
     assert find_agreed_address(seen(HERE, HERE), 3) is None
     assert find_agreed_address(seen(HERE, HERE, HERE), 3) == AgreedAddress(HERE, 3)
     assert find_agreed_address(seen(HERE, HERE, HERE, ELSEWHERE), 3) == AgreedAddress(HERE, 3)
 
 
-def test_as_many_for_another_address_are_a_contradiction():
+def test_tie_between_two_addresses_gives_no_agreed_address():
     assert find_agreed_address(seen(HERE, HERE, HERE, ELSEWHERE, ELSEWHERE, ELSEWHERE), 3) is None
     assert find_agreed_address(seen(*[HERE] * 4, *[ELSEWHERE] * 3), 3) == AgreedAddress(HERE, 4)
 
 
-def test_an_address_of_the_other_kind_is_no_contradiction():
+def test_ipv6_observations_do_not_contradict_an_ipv4_address():
     six = "2606:4700::1111"
     assert find_agreed_address(seen(HERE, HERE, HERE, six, six, six), 3) == AgreedAddress(HERE, 3)
 
 
-def test_one_network_and_one_peer_count_once():
+def test_observations_from_one_network_or_peer_count_once():
     assert find_agreed_address(seen(HERE, HERE, HERE, HERE, at="1.2.3.{}"), 3) is None
     one = [AddressObservation("peer", f"1.{index}.0.1", HERE) for index in range(9)]
     assert find_agreed_address(one, 3) is None
 
 
-def test_what_no_stranger_sees_is_no_evidence():
+def test_non_public_addresses_are_ignored():
     for text in (
         *("127.0.0.1", "10.1.2.3", "192.168.1.1", "172.16.0.1", "100.64.0.1", "169.254.1.1", "0.0.0.0"),
         *("::1", "fe80::1", "fd00::1", "::ffff:10.0.0.1", "224.0.0.1", "nonsense", ""),
@@ -64,7 +64,7 @@ OBSERVATIONS = st.lists(
 
 
 @given(OBSERVATIONS, st.integers(1, 5))
-def test_whatever_is_agreed_rests_on_so_many_peers_and_networks(observations, least):
+def test_agreed_address_has_the_minimum_number_of_peers_and_networks(observations, least):
     found = find_agreed_address(observations, least)
     if found is None:
         return
@@ -74,14 +74,14 @@ def test_whatever_is_agreed_rests_on_so_many_peers_and_networks(observations, le
 
 
 @given(OBSERVATIONS, st.integers(1, 5), st.randoms())
-def test_their_order_does_not_matter(observations, least, random):
+def test_order_of_observations_does_not_matter(observations, least, random):
     shuffled = list(observations)
     random.shuffle(shuffled)
     assert find_agreed_address(shuffled, least) == find_agreed_address(observations, least)
 
 
 @given(OBSERVATIONS, st.lists(ADDRESSES, min_size=1, max_size=20))
-def test_one_peer_alone_never_turns_an_agreement(observations, liars):
+def test_single_peer_cannot_change_the_agreed_address(observations, liars):
     least = 3
     before = find_agreed_address(observations, least)
     lies = [AddressObservation("liar", at, ELSEWHERE) for at in liars]

@@ -51,17 +51,17 @@ def checks(given: dict[str, Any], **changes: Any) -> list[str]:
     return [reason.check for reason in compare(given, facts(**changes))]
 
 
-def test_no_preference_refuses_nothing() -> None:
+def test_empty_preferences_refuse_nothing() -> None:
     assert compare({}, facts()) == []
 
 
-def test_executors() -> None:
+def test_executor_outside_the_preferred_list_is_refused() -> None:
     (reason,) = compare(settings(executors=["process"]), facts())
     assert (reason.check, reason.needed, reason.available) == ("preferences.executors", "docker", "process")
     assert not checks(settings(executors=["docker", "process"]))
 
 
-def test_the_share_of_one_owner_counts_what_they_hold() -> None:
+def test_owner_share_limit_counts_resources_already_held() -> None:
     half = settings(owner_share=50)
     assert not checks(half, needed=Resources(200, GIB, GIB))
     (reason,) = compare(half, facts(needed=Resources(100, GIB, GIB), held=Resources(101, 0, 0)))
@@ -70,7 +70,7 @@ def test_the_share_of_one_owner_counts_what_they_hold() -> None:
 
 
 @given(st.integers(1, 100), st.integers(0, 500), st.integers(0, 500))
-def test_the_share_is_exact(percent: int, held: int, needed: int) -> None:
+def test_owner_share_limit_is_exact_at_the_boundary(percent: int, held: int, needed: int) -> None:
     refused = "cpu" in {
         reason.path
         for reason in compare(
@@ -84,7 +84,7 @@ def test_the_share_is_exact(percent: int, held: int, needed: int) -> None:
 @pytest.mark.parametrize(
     ("offered", "refused"), [(None, True), ("0.49 EUR", True), ("0.5 EUR", False), ("9 USD", True)]
 )
-def test_the_lowest_price(offered: str | None, refused: bool) -> None:
+def test_offer_below_the_minimum_price_is_refused(offered: str | None, refused: bool) -> None:
     money = Money.parse(offered) if offered else None
     assert bool(checks(settings(min_price={"amount": "0.50", "currency": "EUR"}), offered=money)) == refused
 
@@ -96,7 +96,7 @@ def test_prices_are_compared_exactly(least: Decimal, offered: Decimal) -> None:
     assert refused == (offered < least)
 
 
-def test_owners() -> None:
+def test_owner_allow_and_deny_lists_apply_and_deny_wins() -> None:
     assert not checks(settings(owners={"allow": ["did:key:z1"]}))
     assert checks(settings(owners={"allow": ["did:key:z2"]})) == ["preferences.owners"]
     assert checks(settings(owners={"allow": ["did:key:z1"], "deny": ["did:key:z1"]}))
@@ -108,7 +108,7 @@ def hours(zone: str, *spans: tuple[str, str, list[str]]) -> dict[str, Any]:
     return dict(settings(opening_hours={"zone": zone, "open": opened})["opening_hours"])
 
 
-def test_opening_hours_in_their_zone_and_over_midnight() -> None:
+def test_opening_hours_respect_time_zone_and_span_midnight() -> None:
     office = hours("Europe/Berlin", ("08:00", "18:00", ["mon", "thu"]))
     assert is_within_hours(office, datetime(2026, 11, 26, 7, 0, tzinfo=UTC))
     assert not is_within_hours(office, datetime(2026, 11, 26, 6, 59, tzinfo=UTC))
@@ -135,7 +135,7 @@ SPANS = st.lists(
 @given(
     SPANS, st.datetimes(datetime(2026, 1, 1), datetime(2027, 1, 1)), st.sampled_from(["UTC", "Asia/Tokyo"])
 )
-def test_the_next_opening_is_open_and_nothing_before_it(
+def test_next_opening_is_the_first_time_within_the_opening_hours(
     spans: list[Any], moment: datetime, zone: str
 ) -> None:
     setting, now = hours(zone, *spans), moment.replace(tzinfo=UTC)
@@ -149,7 +149,7 @@ def test_the_next_opening_is_open_and_nothing_before_it(
     assert opening - now <= timedelta(days=8)
 
 
-def test_outside_the_hours_waiting_helps_and_elsewhere_not() -> None:
+def test_opening_hours_are_a_temporary_refusal_and_executors_a_permanent_one() -> None:
     closed = settings(opening_hours={"open": [{"days": ["sat"]}]}, executors=["process"])
     assert {reason.check for reason in compare(closed, facts())} == {
         "preferences.opening_hours",
@@ -183,7 +183,7 @@ def test_outside_the_hours_waiting_helps_and_elsewhere_not() -> None:
         ("colour", "blue"),
     ],
 )
-def test_a_setting_that_is_none_is_refused_with_its_name(name: str, value: Any) -> None:
+def test_invalid_preference_is_refused_with_its_name(name: str, value: Any) -> None:
     found, reasons = parse_preferences({name: value})
     assert not found
     assert [reason.path for reason in reasons] == [f"Preferences.{name}"]
@@ -197,13 +197,13 @@ ANYTHING = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from([*preferences.POLICIES, "other"]), ANYTHING))
-def test_whatever_is_set_is_refused_or_can_be_judged(given_settings: dict[str, Any]) -> None:
+def test_any_preference_value_is_either_refused_or_usable(given_settings: dict[str, Any]) -> None:
     found, _ = parse_preferences(given_settings)
     compare(found, facts())
     assert parse_preferences(found) == (found, [])
 
 
-def test_a_registered_policy_takes_part(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_registered_policy_is_applied_and_duplicates_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     def read_colour(value: Any) -> str:
         if value != "blue":
             raise InvalidSettingError("blue")

@@ -19,7 +19,7 @@ OPENINGS = st.builds(FirewallOpening, NETWORKS) | st.builds(
 
 @seed(1)
 @given(OPENINGS.filter(lambda one: not one.addresses.is_loopback))
-def test_an_opening_is_read_as_it_is_written(opening):
+def test_opening_survives_formatting_and_parsing(opening):
     assert parse_opening(format_opening(opening)) == opening
 
 
@@ -27,7 +27,7 @@ def test_an_opening_is_read_as_it_is_written(opening):
 @given(
     st.text(max_size=30) | st.from_regex(r"([0-9]{1,3}\.){3}[0-9]{1,3}[0-9:/tcpud ;]{0,12}", fullmatch=True)
 )
-def test_any_text_is_an_opening_or_is_refused(text):
+def test_any_text_parses_as_an_opening_or_is_refused(text):
     try:
         opening = parse_opening(text)
     except ValueError as error:
@@ -49,6 +49,6 @@ def test_any_text_is_an_opening_or_is_refused(text):
         ("10.0.0.1:65536", "not between 1 and 65535"),
     ],
 )
-def test_a_refusal_says_what_is_wrong(text, said):
+def test_invalid_opening_is_refused_with_its_reason(text, said):
     with pytest.raises(ValueError, match=said):
         parse_opening(text)

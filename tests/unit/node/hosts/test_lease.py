@@ -17,7 +17,7 @@ def takes_at(candidate, lease, times):
     return next((at_s for at_s in times if candidate.can_take_lease(lease, at_s)), None)
 
 
-def test_a_lease_that_stands_still_is_taken_after_its_holder_has_stopped():
+def test_unrenewed_lease_is_taken_over_only_after_its_holder_must_have_stopped():
     assert takes_at(LeaderCandidate("two"), HELD, range(100, 200)) == 100 + NUMBERS.takeover_s
     assert NUMBERS.takeover_s > NUMBERS.lead_s
 
@@ -37,7 +37,7 @@ def test_a_released_lease_goes_to_its_successor_and_to_others_only_if_that_one_f
     assert takes_at(LeaderCandidate("two"), replace(released, successor=""), range(100)) == 0
 
 
-def test_a_leader_that_starts_again_does_not_wait_for_itself():
+def test_restarted_leader_retakes_its_own_lease_immediately():
     assert takes_at(LeaderCandidate("one"), HELD, range(100)) == 0
 
 
@@ -54,7 +54,7 @@ def test_nobody_takes_a_lease_while_its_holder_may_act(events):
             assert not candidate.can_take_lease(lease, now_s) or now_s > until_s
 
 
-def test_a_failover_lengthens_both_leases_or_neither():
+def test_failover_extends_job_lease_and_loss_timeout_together_or_not_at_all():
     longer = Numbers.from_environment({"DMS_FAILOVER": "1"})
     assert (longer.job_lease_s, longer.part_lost_s) == (90, 98)
     own = Numbers.from_environment({"DMS_FAILOVER": "1", "DMS_SHARE_LOST_S": "30"})

@@ -23,11 +23,11 @@ def risks(hosts, database, *dependencies):
     return {name: "; ".join(texts) for name, texts in named.items() if texts}
 
 
-def test_three_hosts_with_synchronous_replication_outlive_each_one():
+def test_three_hosts_with_synchronous_replication_survive_any_one_failure():
     assert risks(HOSTS, PATRONI) == {}
 
 
-def test_two_hosts_suffice_only_with_a_database_elsewhere():
+def test_two_hosts_suffice_only_with_an_external_database():
     assert risks([ONE, TWO], MANAGED) == {}
     assert ["two hosts only" in text for text in risks([ONE, TWO], PATRONI).values()] == [True, True]
 
@@ -40,16 +40,16 @@ def test_two_hosts_suffice_only_with_a_database_elsewhere():
         ({"addresses": frozenset({ONE.address})}, "names only this machine"),
     ],
 )
-def test_a_weak_database_counts_against_its_primary_alone(change, words):
+def test_weak_database_setup_is_a_risk_only_for_its_primary_host(change, words):
     ((name, text),) = risks(HOSTS, replace(PATRONI, **change)).items()
     assert name == ONE.name and words in text
 
 
-def test_while_one_host_is_away_the_site_needs_both_others():
+def test_with_one_host_absent_both_remaining_hosts_are_risks():
     assert set(risks([ONE, TWO, replace(THREE, present=False)], PATRONI)) == {ONE.name, TWO.name}
 
 
-def test_a_server_on_one_host_counts_against_it_and_a_local_folder_against_all():
+def test_dependency_on_one_host_is_a_risk_there_and_local_folder_everywhere():
     assert risks(HOSTS, PATRONI, SiteDependency("the storage", "", frozenset({TWO.address}))) == {
         TWO.name: "the storage is on this machine"
     }

@@ -25,13 +25,13 @@ def image(key: str, *parts: Layer, days: float = 0, **changes: Any) -> StoredIma
     return StoredImage(key, parts, NOW - timedelta(days=days), **changes)
 
 
-def test_a_shared_layer_counts_once_and_not_at_all_if_it_would_be_there_anyway() -> None:
+def test_shared_layer_counts_once_and_not_at_all_if_preinstalled() -> None:
     images = [image("a", BASE, PYTHON), image("b", BASE, NODE)]
     assert compute_image_disk_usage(images) == {"a": 140, "b": 30}
     assert compute_image_disk_usage([*images, image("by hand", BASE, brought=False)]) == {"a": 40, "b": 30}
 
 
-def test_the_least_recently_used_goes_first_and_only_as_many_as_are_needed() -> None:
+def test_least_recently_used_images_are_deleted_until_enough_is_free() -> None:
     images = [
         image("new", PYTHON, days=1),
         image("old", NODE, days=3),
@@ -44,7 +44,7 @@ def test_the_least_recently_used_goes_first_and_only_as_many_as_are_needed() -> 
     assert select_images_to_delete(images, now=NOW, kept_s=2 * 86_400, needed_bytes=0) == ["old"]
 
 
-def test_an_image_of_an_earlier_version_does_not_expire_and_gives_way_last() -> None:
+def test_image_from_an_earlier_release_never_expires_and_is_deleted_last() -> None:
     images = [image("kept", PYTHON, days=9, kept=True), image("unused", NODE, days=1)]
     assert select_images_to_delete(images, now=NOW, kept_s=0, needed_bytes=0) == ["unused"]
     assert select_images_to_delete(images, now=NOW, kept_s=1e9, needed_bytes=30) == ["unused"]
@@ -70,7 +70,7 @@ def test_deleting_one_of_two_images_frees_only_what_it_does_not_share() -> None:
         ("localhost:5000/a:1@sha256:ab", "localhost:5000/a@sha256:ab"),
     ],
 )
-def test_a_name_is_written_as_the_engine_lists_it(given: str, full: str) -> None:
+def test_image_name_is_normalized_as_the_engine_lists_it(given: str, full: str) -> None:
     assert normalize_image_name(given) == full
 
 

@@ -34,7 +34,7 @@ def queue(stream: Elastic) -> Iterator[LogQueue]:
     sender.configure(LoggerConfig())
 
 
-def test_a_refused_line_is_said_and_holds_up_nothing(
+def test_rejected_line_is_reported_and_does_not_block_other_lines(
     stream: Elastic, queue: LogQueue, caplog: pytest.LogCaptureFixture
 ) -> None:
     stream.verdicts["bad"] = [400] * 100
@@ -48,7 +48,7 @@ def test_a_refused_line_is_said_and_holds_up_nothing(
     wait_for(lambda: "refused 1 log lines" in caplog.text, what="the site's own log")
 
 
-def test_what_cannot_be_taken_now_is_sent_again_and_nothing_twice(stream: Elastic, queue: LogQueue) -> None:
+def test_temporarily_rejected_lines_are_resent_without_duplicates(stream: Elastic, queue: LogQueue) -> None:
     stream.verdicts = {"pressed": [429, 429], "no shard": [503]}
     for text in ("one", "pressed", "two", "no shard", "three"):
         ROOM.warning(text)
@@ -59,7 +59,7 @@ def test_what_cannot_be_taken_now_is_sent_again_and_nothing_twice(stream: Elasti
     assert (queue.refused, queue.dropped, len(queue)) == (0, 0, 0)
 
 
-def test_lines_whose_answer_was_lost_are_not_taken_twice(stream: Elastic, queue: LogQueue) -> None:
+def test_lines_are_not_duplicated_when_the_response_is_lost(stream: Elastic, queue: LogQueue) -> None:
     stream.lost = 1
     ROOM.warning("once")
     wait_for(lambda: stream.tries["once"] == 2, what="another try")
@@ -68,7 +68,7 @@ def test_lines_whose_answer_was_lost_are_not_taken_twice(stream: Elastic, queue:
     assert queue.refused == 0
 
 
-def test_a_batch_that_is_too_large_goes_in_parts(stream: Elastic, queue: LogQueue) -> None:
+def test_oversized_batch_is_split(stream: Elastic, queue: LogQueue) -> None:
     stream.limit = 3_000
     for number in range(40):
         ROOM.warning("line %d", number)
@@ -78,7 +78,7 @@ def test_a_batch_that_is_too_large_goes_in_parts(stream: Elastic, queue: LogQueu
     assert queue.refused == 1
 
 
-def test_a_number_that_json_does_not_have_spoils_no_batch(stream: Elastic, queue: LogQueue) -> None:
+def test_nan_value_does_not_break_a_batch(stream: Elastic, queue: LogQueue) -> None:
     ROOM.warning("odd", extra={"ratio": float("nan")})
     wait_for(lambda: "odd" in stream.messages, what="the line")
 
@@ -102,7 +102,7 @@ def test_a_number_that_json_does_not_have_spoils_no_batch(stream: Elastic, queue
         (400, b"", True, BatchOutcome(refused=3, reason="it answered 400", fault="it answered 400")),
     ],
 )
-def test_what_an_answer_means_for_three_lines(
+def test_batch_response_is_parsed_into_refused_and_retried_lines(
     status: int, content: bytes, otlp: bool, wanted: BatchOutcome
 ) -> None:
     assert parse_batch_response(status, content, 3, otlp=otlp) == wanted
@@ -111,7 +111,7 @@ def test_what_an_answer_means_for_three_lines(
 @pytest.mark.parametrize(
     "content", [b"<html>welcome</html>", b"{}", b"[]", b'{"errors": true, "items": [{}]}']
 )
-def test_a_page_that_is_no_elasticsearch_has_taken_nothing(content: bytes) -> None:
+def test_response_that_is_not_from_elasticsearch_accepts_no_lines(content: bytes) -> None:
     found = parse_batch_response(200, content, 3, otlp=False)
     assert found.again == (0, 1, 2)
     assert "check the address" in found.fault

@@ -41,7 +41,7 @@ def record(message: str, *args: Any, **extra: Any) -> logging.LogRecord:
 @given(
     st.text(), st.dictionaries(st.sampled_from(["a", "b", "level"]), st.text() | st.integers() | st.none())
 )
-def test_a_line_is_one_json_object_whatever_it_holds(message: str, extra: dict[str, Any]) -> None:
+def test_log_line_is_one_json_object_for_any_message(message: str, extra: dict[str, Any]) -> None:
     with context.bind_log_ids(request="r1", allocation="a1"):
         line = JsonLines().format(record("%s", message, **extra))
     assert "\n" not in line
@@ -56,7 +56,7 @@ def test_a_line_is_one_json_object_whatever_it_holds(message: str, extra: dict[s
     assert extract_log_message(line) == message
 
 
-def test_ids_hold_inside_the_block_and_for_what_it_calls() -> None:
+def test_log_ids_apply_inside_the_block_and_in_called_functions() -> None:
     @context.with_log_id("deployment")
     def inner(key: str) -> dict[str, str]:
         return dict(context.get_log_ids())
@@ -70,7 +70,7 @@ def test_ids_hold_inside_the_block_and_for_what_it_calls() -> None:
         pass
 
 
-def test_an_exception_is_part_of_its_line() -> None:
+def test_exception_is_included_in_its_log_line() -> None:
     try:
         raise OSError("the disk is full")
     except OSError as error:
@@ -97,14 +97,14 @@ def test_an_exception_is_part_of_its_line() -> None:
         ({"api_key": "é"}, ["api_key"]),
     ],
 )
-def test_every_fault_is_named(wanted: dict[str, Any], paths: list[str]) -> None:
+def test_invalid_logger_config_reports_every_bad_field(wanted: dict[str, Any], paths: list[str]) -> None:
     with pytest.raises(Refusal) as caught:
         LoggerConfig().with_changes(wanted)
     assert [reason.path for reason in caught.value.reasons] == paths
     assert "pw" not in str(caught.value.to_problem())
 
 
-def test_where_lines_go() -> None:
+def test_log_target_is_derived_from_the_configured_urls() -> None:
     nowhere = LoggerConfig()
     assert nowhere.target == ""
     assert nowhere.with_changes({"apm_url": "http://x:4318/"}).target == "http://x:4318/v1/logs"
@@ -114,7 +114,7 @@ def test_where_lines_go() -> None:
     assert nowhere.with_changes({"url": "http://x/dms"}).target == ""
 
 
-def test_lines_and_traces_are_switched_apart() -> None:
+def test_log_and_trace_targets_are_configured_independently() -> None:
     both = LoggerConfig(url="http://e/dms", elastic_enabled=True, apm_url="http://x:4318")
     assert (both.target, both.traces) == ("http://e/dms/_bulk", "http://x:4318/v1/traces")
     assert both.with_changes({"apm_url": ""}).target == both.target
@@ -144,7 +144,7 @@ def config(target: Collector, **changes: Any) -> LoggerConfig:
     return LoggerConfig(apm_url=target.url, interval_s=1, **changes)
 
 
-def test_lines_reach_a_real_target_with_the_key(target: Collector, sender: LogSender) -> None:
+def test_lines_reach_a_real_target_with_the_api_key(target: Collector, sender: LogSender) -> None:
     sender.configure(config(target, api_key="k1"))
     with context.bind_log_ids(request="r7"):
         logging.getLogger("some.room").warning("one %s", "line")
@@ -155,7 +155,7 @@ def test_lines_reach_a_real_target_with_the_key(target: Collector, sender: LogSe
     assert {"key": "request", "value": {"stringValue": "r7"}} in found["attributes"]
 
 
-def test_a_dead_target_holds_nobody_up_and_what_is_dropped_is_counted(
+def test_dead_target_does_not_block_logging_and_dropped_lines_are_counted(
     target: Collector, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sending, "NUMBERS", SmallQueue())
@@ -182,7 +182,7 @@ class SmallQueue:
     logger_backoff_max_s = 1.0
 
 
-def test_a_refusing_target_is_not_asked_the_same_again(target: Collector, sender: LogSender) -> None:
+def test_rejected_batch_is_not_resent(target: Collector, sender: LogSender) -> None:
     target.status = 400
     sender.configure(config(target))
     logging.getLogger("some.room").warning("bad")
@@ -215,7 +215,7 @@ def call(node: Node, path: str, **payload: Any) -> dict[str, Any]:
     return invoke(identity=node.identity, path=path, payload=payload, node=node, source="rest").wire()
 
 
-def test_the_behavior_changes_all_or_nothing_and_keeps_the_key_to_itself(node: Node) -> None:
+def test_config_behavior_is_atomic_and_never_returns_the_api_key(node: Node) -> None:
     with pytest.raises(Refusal) as caught:
         call(node, "/dms/node/logger/config", level="debug", interval=0, url="x")
     assert [reason.path for reason in caught.value.reasons] == ["interval", "url"]
@@ -238,7 +238,7 @@ def test_the_behavior_changes_all_or_nothing_and_keeps_the_key_to_itself(node: N
     assert LoggerSettings.objects.get().version == 2
 
 
-def test_another_process_takes_the_change_up(node: Node) -> None:
+def test_other_process_picks_up_the_changed_logger_config(node: Node) -> None:
     look = logger.SettingsWatch()
     look.poll_once()
     logger.update_logger_config(node, {"level": "error"}, actor="")
@@ -247,7 +247,7 @@ def test_another_process_takes_the_change_up(node: Node) -> None:
     assert (look.seen, logging.getLogger().level) == (1, logging.ERROR)
 
 
-def test_traces_are_real_and_say_what_failed(target: Collector) -> None:
+def test_exported_spans_form_one_trace_and_mark_failures(target: Collector) -> None:
     traces = Traces()
     with traces.span("before", start=True):
         assert carried() == ""

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.django_db
 USE = GpuUse(CARD, 10 * GIB, 75.0, temperature_celsius=61.0, power_watts=200.0, power_limit_watts=300.0)
 
 
-def test_a_gpu_with_its_figures_and_holders(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gpu_state_shows_usage_holders_history_and_metrics(monkeypatch: pytest.MonkeyPatch) -> None:
     probe = StillProbe(usage(gpus=(GpuUse(CARD),)))
     monkeypatch.setattr(OUTSIDE, "probe", probe)
     node = make_node()

@@ -74,7 +74,7 @@ def free(node: Node) -> int:
     return ledger.ledger(node).free.cpu_centicores
 
 
-def test_as_many_run_beside_their_predecessors_as_the_node_has_room_for(node: Node) -> None:
+def test_new_instances_run_beside_their_predecessors_while_capacity_allows(node: Node) -> None:
     run(node, a=60, b=60)
     assert waits(commit(node, item("a2", 60), item("b2", 60), outdated="ab")) == {"a2": "", "b2": "b"}
     assert free(node) == 20
@@ -85,18 +85,18 @@ def test_as_many_run_beside_their_predecessors_as_the_node_has_room_for(node: No
     ledger.allocate_reservation("b2")
 
 
-def test_one_that_cannot_run_beside_its_predecessor_takes_only_what_it_grows_by(node: Node) -> None:
+def test_instance_that_cannot_overlap_its_predecessor_reserves_only_its_growth(node: Node) -> None:
     run(node, a=50)
     assert waits(commit(node, item("a2", 70, beside=False), outdated="a")) == {"a2": "a"}
     assert free(node) == 130
 
 
-def test_growing_comes_before_running_beside(node: Node) -> None:
+def test_growth_gets_free_capacity_before_overlapping_instances_do(node: Node) -> None:
     run(node, a=50, b=50)
     assert waits(commit(node, item("a2", 50), item("b2", 150), outdated="ab")) == {"a2": "a", "b2": "b"}
 
 
-def test_one_grows_by_what_another_gives_up_and_a_third_is_left_out_of_it(node: Node) -> None:
+def test_instance_grows_into_capacity_that_another_frees_without_involving_a_third(node: Node) -> None:
     run(node, a=50, b=100, c=50)
     granted = commit(node, item("a2", 100), item("b2", 50), item("c2", 50), outdated="abc")
     assert waits(granted) == {"a2": "ab", "b2": "ab", "c2": "c"}
@@ -104,7 +104,7 @@ def test_one_grows_by_what_another_gives_up_and_a_third_is_left_out_of_it(node: 
     assert free(node) == 0
 
 
-def test_a_dropped_instance_lends_only_if_that_is_needed(node: Node) -> None:
+def test_dropped_instance_lends_its_capacity_only_when_needed(node: Node) -> None:
     run(node, a=100)
     assert waits(commit(node, item("x", 100), outdated="a")) == {"x": ""}
     assert waits(commit(node, item("y", 100), outdated="a")) == {"y": "a"}
@@ -119,7 +119,7 @@ def test_a_successor_keeps_the_gpu_of_its_predecessor(node: Node) -> None:
     assert granted.resources == read_row_resources(Reservation.objects.get(allocation_id="a"))
 
 
-def test_one_waits_if_the_ledger_has_room_for_both_and_the_machine_has_not(
+def test_successor_waits_if_the_ledger_fits_both_but_the_hardware_does_not(
     node: Node, probe: StillProbe
 ) -> None:
     amount = Resources(10, 3 * GIB)
@@ -128,7 +128,7 @@ def test_one_waits_if_the_ledger_has_room_for_both_and_the_machine_has_not(
     assert waits(commit(node, item("a2", amount), outdated="a")) == {"a2": "a"}
 
 
-def test_what_an_outdated_instance_wrote_to_volumes_is_not_lent(node: Node) -> None:
+def test_volume_data_of_an_outdated_instance_is_not_lent(node: Node) -> None:
     disk = Resources(disk_bytes=50 * GIB)
     run(node, a=disk)
     Volume.objects.create(node=node, name="data", used_bytes=GIB, charges={"a": GIB})
@@ -136,13 +136,13 @@ def test_what_an_outdated_instance_wrote_to_volumes_is_not_lent(node: Node) -> N
         commit(node, item("a2", disk), outdated="a")
 
 
-def test_the_lines_of_another_deployment_never_count_as_outdated(node: Node) -> None:
+def test_reservations_of_another_deployment_never_count_as_outdated(node: Node) -> None:
     run(node, a=200)
     with pytest.raises(Refusal, match="cpu"):
         commit(node, item("a2", 10), outdated="a", deployment="other")
 
 
-def test_a_lender_that_has_ended_and_starts_again_needs_room_of_its_own(node: Node) -> None:
+def test_ended_lender_that_restarts_needs_its_own_capacity(node: Node) -> None:
     run(node, a=100)
     commit(node, item("a2", 100, beside=False), outdated="a")
     ledger.release_reservations(["a"])
@@ -210,7 +210,7 @@ def act(node: Node, random: Random, turn: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(max(3, examples(20) // 4)))
-def test_the_ledger_holds_exactly_the_most_that_may_run_at_once(node: Node, seed: int) -> None:
+def test_ledger_reserves_exactly_the_peak_concurrent_demand(node: Node, seed: int) -> None:
     random, lent = Random(seed), False
     for turn in range(100):
         act(node, random, turn)

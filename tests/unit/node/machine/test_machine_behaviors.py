@@ -55,7 +55,7 @@ def commit(node: Node, resources: Resources) -> None:
     )
 
 
-def test_onboard_answers_what_is_offered_and_writes_a_line(node: Node) -> None:
+def test_onboard_returns_the_offered_resources_and_records_an_event(node: Node) -> None:
     answer = onboard(node)
     assert answer["success"] is True
     offered = answer["config"]["onboarded_resources"]
@@ -68,7 +68,7 @@ def test_onboard_answers_what_is_offered_and_writes_a_line(node: Node) -> None:
     assert NodeEvent.objects.get(kind="onboarding").text.startswith("onboarded 2 cores, 4 GiB of memory")
 
 
-def test_plain_members_do_the_same(node: Node) -> None:
+def test_onboard_accepts_plain_request_fields(node: Node) -> None:
     answer = invoke(
         node, "/dms/node/onboarding/onboard", {"cpu": 1, "ram": 4, "disk": "10GiB", "GPUs": "0:8"}
     )
@@ -84,7 +84,7 @@ def test_onboarding_again_changes_what_is_offered(node: Node) -> None:
     assert Onboarding.objects.get().cpu_centicores == 300
 
 
-def test_memory_our_own_work_uses_can_stay_offered(node: Node, probe: StillProbe) -> None:
+def test_memory_used_by_own_workloads_can_stay_onboarded(node: Node, probe: StillProbe) -> None:
     onboard(node, ram=10)
     commit(node, Resources(100, 8 * GIB, GIB))
     ledger.allocate_reservation("a")
@@ -104,7 +104,7 @@ def test_offboard_refuses_while_work_runs_and_lists_it(node: Node) -> None:
         invoke(node, "/dms/node/onboarding/offboard")
 
 
-def test_resources_add_up(node: Node) -> None:
+def test_onboarded_free_and_allocated_resources_add_up(node: Node) -> None:
     onboard(node)
     commit(node, Resources(50, GIB, GIB))
     onboarded = invoke(node, "/dms/node/resources/onboarded")
@@ -116,13 +116,13 @@ def test_resources_add_up(node: Node) -> None:
     assert invoke(node, "/dms/node/resources/allocated")["Resources"]["ram"]["size"] == GIB
 
 
-def test_a_machine_that_offers_nothing_says_so(node: Node) -> None:
+def test_resource_behaviors_refuse_when_the_machine_is_not_onboarded(node: Node) -> None:
     for name in ("free", "onboarded"):
         with pytest.raises(Refusal, match="machine is not onboarded"):
             invoke(node, f"/dms/node/resources/{name}")
 
 
-def test_hardware_is_what_the_probe_measures(node: Node, probe: StillProbe) -> None:
+def test_hardware_behaviors_return_the_probe_measurements(node: Node, probe: StillProbe) -> None:
     probe.now = usage(cpu_percent=25.0, ram_used_bytes=3 * GIB)
     spec = invoke(node, "/dms/node/hardware/spec")["Resources"]
     assert (spec["cpu"]["cores"], spec["ram"]["size"], spec["gpus"][0]["uuid"]) == (4, 16 * GIB, "GPU-a")
@@ -130,14 +130,16 @@ def test_hardware_is_what_the_probe_measures(node: Node, probe: StillProbe) -> N
     assert (used["cpu"]["cores"], used["ram"]["size"], used["gpus"]) == (1, 3 * GIB, [])
 
 
-def test_a_process_that_cannot_measure_says_so(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hardware_behavior_refuses_when_the_process_cannot_measure(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     with pytest.raises(Refusal, match="cannot measure the machine"):
         invoke(node, "/dms/node/hardware/usage")
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_facts_and_samples_are_kept_and_forgotten(node: Node, probe: StillProbe) -> None:
+def test_machine_facts_are_stored_and_old_usage_samples_expire(node: Node, probe: StillProbe) -> None:
     Node.objects.filter(pk=node.pk).update(hardware={})
     hardware.record_hardware_facts(node)
     hardware.record_usage_sample(node)
@@ -153,7 +155,7 @@ def test_facts_and_samples_are_kept_and_forgotten(node: Node, probe: StillProbe)
     assert not UsageSample.objects.exists()
 
 
-def test_onboarding_says_that_another_machine_is_not_measured_yet(
+def test_onboarding_an_unmeasured_remote_machine_is_refused(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.hardware = {}
@@ -163,7 +165,7 @@ def test_onboarding_says_that_another_machine_is_not_measured_yet(
         invoke(node, "/dms/node/onboarding/onboard")
 
 
-def test_a_change_of_hardware_is_a_line_of_the_timeline(node: Node) -> None:
+def test_hardware_change_creates_a_timeline_event(node: Node) -> None:
     hardware.record_hardware_facts(node)
     assert not NodeEvent.objects.exists()
     Node.objects.filter(pk=node.pk).update(hardware={"cpu": {"cores": 1}})

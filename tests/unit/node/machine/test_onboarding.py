@@ -50,7 +50,7 @@ def test_bare_numbers_are_gib_and_texts_carry_units() -> None:
     assert weigh(offer(ram=4 * GIB, disk=20 * GIB)) == weigh(offer(ram=4, disk=20))
 
 
-def test_every_broken_limit_is_said_with_the_interval_that_would_pass() -> None:
+def test_every_violated_limit_is_reported_with_its_allowed_range() -> None:
     refused = refusal(offer(cpu=5, ram=15, disk=95))
     assert refused.code == "capacity_not_met"
     assert [reason.path for reason in refused.reasons] == ["cpu.cores", "ram.size", "disk.size"]
@@ -59,30 +59,30 @@ def test_every_broken_limit_is_said_with_the_interval_that_would_pass() -> None:
     assert refused.reasons[2].available == "1 GiB to 90 GiB"
 
 
-def test_too_little_is_refused_too() -> None:
+def test_offer_below_the_minimums_is_refused() -> None:
     refused = refusal(offer(cpu=0.5, ram=1, disk="1023MiB"))
     assert [reason.path for reason in refused.reasons] == ["cpu.cores", "ram.size", "disk.size"]
 
 
-def test_a_full_disk_says_that_nothing_can_be_offered() -> None:
+def test_full_disk_is_reported_as_too_small_to_offer() -> None:
     refused = refusal(offer(disk=1), disk_free_bytes=GIB)
     assert "out of range, 1 GiB at least, but only 921.59 MiB" in refused.detail
 
 
-def test_what_others_use_now_cannot_be_offered() -> None:
+def test_memory_used_by_other_programs_cannot_be_offered() -> None:
     refused = refusal(offer(ram=8), headroom=Headroom(ram_bytes=4 * GIB))
     assert refused.code == "machine_has_high_usage"
     assert [reason.check for reason in refused.reasons] == ["machine.ram"]
 
 
-def test_the_offer_never_drops_below_what_is_promised() -> None:
+def test_offer_cannot_drop_below_the_reserved_resources() -> None:
     refused = refusal(offer(cpu=1, ram=2), reserved=Resources(150, 3 * GIB, GIB))
     assert refused.code == "demand_too_high"
     assert all(reason.message.startswith("Demand too high") for reason in refused.reasons)
     assert weigh(offer(cpu=1.5, ram=3), reserved=Resources(150, 3 * GIB, GIB)).cpu_centicores == 150
 
 
-def test_gpus_are_named_by_index_with_their_share() -> None:
+def test_gpus_are_offered_by_index_with_optional_vram() -> None:
     assert weigh(offer(gpus="0:8", no_gpu=False)).gpus[0].vram_bytes == 8 * GIB
     assert weigh(offer(gpus="0", no_gpu=False)).gpus[0].vram_bytes == 36 * GIB
     assert weigh(offer(no_gpu=False)).gpus[0].uuid == "GPU-a"
@@ -91,7 +91,7 @@ def test_gpus_are_named_by_index_with_their_share() -> None:
     assert refusal(offer(gpus="0:39", no_gpu=False)).reasons[0].path == "gpus.0.vram"
 
 
-def test_vram_others_use_now_cannot_be_offered() -> None:
+def test_vram_used_by_other_programs_cannot_be_offered() -> None:
     headroom = Headroom(ram_bytes=15 * GIB, gpu_vram_bytes={FACTS.gpus[0].identity: 4 * GIB})
     assert refusal(offer(gpus="0:8", no_gpu=False), headroom=headroom).reasons[0].check == "machine.gpus"
 
@@ -108,12 +108,14 @@ def test_vram_others_use_now_cannot_be_offered() -> None:
         ({}, "first", False, "is not index:VRAM"),
     ],
 )
-def test_what_cannot_be_read_is_said(resources: Any, gpus: str, no_gpu: bool, words: str) -> None:
+def test_unparsable_offer_is_reported_with_a_reason(
+    resources: Any, gpus: str, no_gpu: bool, words: str
+) -> None:
     _, reasons = parse_onboarding_offer(resources, gpus, no_gpu, FACTS, BASE)
     assert any(words in reason.message for reason in reasons)
 
 
-def test_gpus_by_identity_in_the_config() -> None:
+def test_gpus_in_the_config_are_resolved_by_identity() -> None:
     resources = {
         "cpu": {"cores": 1},
         "ram": {"size": 4},
@@ -126,7 +128,7 @@ def test_gpus_by_identity_in_the_config() -> None:
 
 
 @given(st.integers(0, 700), st.integers(0, 20 * GIB), st.integers(0, 150 * GIB))
-def test_whatever_passes_is_within_every_limit(cores: int, ram: int, disk: int) -> None:
+def test_accepted_offer_is_within_every_limit(cores: int, ram: int, disk: int) -> None:
     try:
         amount = weigh(OnboardingOffer(cores, ram, disk, ()))
     except Refusal as refused:

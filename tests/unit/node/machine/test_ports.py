@@ -49,7 +49,7 @@ def test_successive_requests_get_distinct_ports_in_range() -> None:
     assert all(port in allowed for port in held)
 
 
-def test_a_range_of_exactly_n_serves_n_and_no_more() -> None:
+def test_range_of_n_ports_allocates_exactly_n() -> None:
     allowed, held = PortRange(8001, 8005), set[int]()
     assert sorted(take(5, allowed, held)) == [8001, 8002, 8003, 8004, 8005]
     with pytest.raises(Refusal, match="failed to allocate 1 ports"):
@@ -148,7 +148,9 @@ def test_two_ports_of_one_name_differ() -> None:
         ({"ports_other_sites": "20000-20009"}, False, "20000-20009", "20000-20009"),
     ],
 )
-def test_the_owner_sets_the_ranges(preferences: dict[str, str], own: bool, named: str, drawn: str) -> None:
+def test_port_ranges_come_from_the_owners_settings(
+    preferences: dict[str, str], own: bool, named: str, drawn: str
+) -> None:
     ranges = PortRanges.from_preferences(preferences, own, PortRange(16_384, 65_535), 1_024)
     assert (str(ranges.named), str(ranges.drawn)) == (named, drawn)
 

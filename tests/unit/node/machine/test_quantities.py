@@ -32,14 +32,14 @@ from node.machine.rules.quantities import (
         ((1 << 53) + 1, (1 << 53) + 1),
     ],
 )
-def test_it_reads_sizes(text: object, size: int) -> None:
+def test_sizes_are_parsed_to_bytes(text: object, size: int) -> None:
     assert parse_bytes(text) == size
 
 
 @pytest.mark.parametrize(
     "bad", ["", "four", "4 XB", "-1", "NaN", "inf", "1e400", None, True, [], "1e999999999"]
 )
-def test_it_refuses_what_is_no_size(bad: object) -> None:
+def test_invalid_size_is_refused_with_the_field_name(bad: object) -> None:
     with pytest.raises(ValueError, match="ram"):
         parse_bytes(bad, "ram")
 
@@ -54,11 +54,11 @@ def test_cores_survive_json(centicores: int) -> None:
 
 
 @given(st.integers(0, 1 << 60))
-def test_shown_sizes_never_promise_more(size: int) -> None:
+def test_formatted_size_rounds_down_by_default_and_up_on_request(size: int) -> None:
     assert parse_bytes(format_byte_size(size)) <= size <= parse_bytes(format_byte_size(size, up=True))
 
 
-def test_it_speaks_of_cores() -> None:
+def test_cores_are_formatted_with_singular_and_plural() -> None:
     assert [format_cores(c) for c in (100, 25, 150, 1000)] == [
         "1 core",
         "0.25 cores",

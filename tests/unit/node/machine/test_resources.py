@@ -63,7 +63,7 @@ def test_addition_is_associative(a: Resources, b: Resources, c: Resources) -> No
 
 
 @given(amounts, amounts)
-def test_what_was_added_can_be_taken_away(a: Resources, b: Resources) -> None:
+def test_subtraction_undoes_addition(a: Resources, b: Resources) -> None:
     assert subtract_resources(add_resources(a, b), b) == a
 
 
@@ -83,7 +83,7 @@ def test_compare_agrees_with_subtract_and_nothing_is_ever_negative(a: Resources,
 
 
 @given(amounts)
-def test_documents_are_read_back(a: Resources) -> None:
+def test_resources_survive_a_document_round_trip(a: Resources) -> None:
     assert Resources.parse(a.document()) == a
 
 
@@ -111,7 +111,7 @@ def test_a_negative_amount_cannot_be_made() -> None:
         Resources(ram_bytes=-1)
 
 
-def test_every_gap_is_listed_with_numbers() -> None:
+def test_every_shortage_is_listed_with_needed_and_available_amounts() -> None:
     have = Resources(100, GIB, GIB, ())
     with pytest.raises(ShortageError) as caught:
         subtract_resources(have, Resources(250, 2 * GIB, 3 * GIB, (Gpu(vram_bytes=GIB),)))
@@ -128,14 +128,14 @@ def test_summing_from_an_empty_list_keeps_the_gpus() -> None:
     )
 
 
-def test_a_gpu_of_another_index_is_a_gap_and_not_ignored() -> None:
+def test_gpu_with_a_different_index_is_a_shortage() -> None:
     with pytest.raises(ShortageError, match="GPU"):
         subtract_resources(
             Resources(gpus=(Gpu(0, vram_bytes=GIB),)), Resources(gpus=(Gpu(1, vram_bytes=GIB),))
         )
 
 
-def test_architectures_are_compared_under_one_name_and_a_mismatch_is_explained() -> None:
+def test_architecture_aliases_match_and_a_mismatch_is_explained() -> None:
     machine = Resources(400, traits=CpuTraits(architectures=frozenset({"amd64"})))
     same = Resources.parse({"cpu": {"cores": 1, "architecture": "x86_64"}})
     other = Resources.parse({"cpu": {"cores": 1, "architecture": "arm64"}})
@@ -151,13 +151,13 @@ def test_two_parts_that_ask_for_different_architectures_fit_no_machine() -> None
     assert compare_resources(machine, sum_resource_amounts(parts)).verdict is Verdict.NONE
 
 
-def test_a_demand_without_clock_is_still_measured_by_its_cores() -> None:
+def test_demand_without_clock_speed_is_compared_by_cores() -> None:
     machine = Resources(200, traits=CpuTraits(clock_hz=3 * 10**9))
     assert compare_resources(machine, Resources(300)).verdict is Verdict.WORSE
     assert compare_resources(machine, Resources(100)).verdict is Verdict.BETTER
 
 
-def test_an_unknown_clock_is_said_and_not_assumed() -> None:
+def test_unknown_clock_speed_is_reported_instead_of_assumed() -> None:
     demand = Resources(100, traits=CpuTraits(clock_hz=10**9))
     answer = compare_resources(Resources(200), demand)
     assert answer.verdict is Verdict.NONE
@@ -166,7 +166,7 @@ def test_an_unknown_clock_is_said_and_not_assumed() -> None:
     assert slow.verdict is Verdict.WORSE
 
 
-def test_asking_for_no_gpu_is_better_where_there_is_one() -> None:
+def test_machine_with_a_gpu_is_better_than_a_demand_without_one() -> None:
     assert compare_resources(Resources(gpus=(CARDS[0],)), Resources()).verdict is Verdict.BETTER
 
 
@@ -176,12 +176,12 @@ def test_a_demand_for_any_gpu_leaves_the_only_fitting_one_to_another_demand() ->
     assert (first.index, second.index) == (1, 0)
 
 
-def test_the_tightest_gpu_is_taken() -> None:
+def test_smallest_fitting_gpu_is_assigned() -> None:
     free = [Gpu(0, vram_bytes=24 * GIB), Gpu(1, vram_bytes=8 * GIB)]
     assert assign_gpus([Gpu(vram_bytes=6 * GIB)], free)[0].index == 1
 
 
-def test_a_whole_gpu_is_given_only_when_nobody_uses_a_part() -> None:
+def test_whole_gpu_is_assigned_only_if_entirely_unused() -> None:
     total = [Gpu(0, uuid="GPU-a", vram_bytes=24 * GIB), Gpu(1, uuid="GPU-b", vram_bytes=8 * GIB)]
     free = [Gpu(0, uuid="GPU-a", vram_bytes=20 * GIB), total[1]]
     assert assign_gpus([Gpu()], free, total) == (total[1],)
@@ -189,7 +189,7 @@ def test_a_whole_gpu_is_given_only_when_nobody_uses_a_part() -> None:
         assign_gpus([Gpu(), Gpu()], free, total)
 
 
-def test_two_demands_of_one_list_are_two_gpus() -> None:
+def test_two_gpu_demands_need_two_different_gpus() -> None:
     with pytest.raises(ShortageError):
         assign_gpus([Gpu(vram_bytes=GIB), Gpu(vram_bytes=GIB)], [Gpu(0, vram_bytes=8 * GIB)])
 
@@ -207,7 +207,7 @@ def test_every_demand_gets_a_gpu_of_its_own_that_satisfies_it(free: list[Gpu], w
         assert share.vram_bytes == demand.vram_bytes
 
 
-def test_where_nothing_is_left_nobody_is_told_to_ask_for_none_of_it():
+def test_hint_never_suggests_asking_for_zero_resources():
     some, none = Resources(cpu_centicores=50), Resources()
     (reason,) = list_quantity_gaps(none, some)
     assert reason.hint == "wait until some is free"

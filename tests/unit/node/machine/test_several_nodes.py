@@ -32,7 +32,7 @@ def two(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node]:
     return host, further
 
 
-def test_a_node_is_named_by_any_of_its_names(two: tuple[Node, Node]) -> None:
+def test_node_is_found_by_any_of_its_names(two: tuple[Node, Node]) -> None:
     host, further = two
     for name in ("further", str(further.pk), further.peer_id, further.identity.did):
         assert node_named(name) == further
@@ -51,7 +51,7 @@ def test_a_process_acts_for_the_node_that_it_was_started_for(
     assert host_node() == two[0]
 
 
-def test_of_another_machine_the_newest_sample_counts_and_not_this_machine(two: tuple[Node, Node]) -> None:
+def test_usage_of_a_remote_machine_comes_from_its_newest_sample(two: tuple[Node, Node]) -> None:
     host, further = two
     assert usage_of(host) == usage().document()
     assert usage_of(further) is None
@@ -63,7 +63,7 @@ def test_of_another_machine_the_newest_sample_counts_and_not_this_machine(two: t
     assert (found["ram"]["used"], found["disk"]["free"]) == (15 * GIB, 180 * GIB)
 
 
-def test_memory_that_is_used_there_is_not_promised(two: tuple[Node, Node]) -> None:
+def test_memory_in_use_on_a_remote_machine_is_not_reserved(two: tuple[Node, Node]) -> None:
     _, further = two
     whole = {"Node": "further", "cpu": 2, "ram": "8GiB", "disk": "50GiB", "NoGPU": True}
     UsageSample.objects.create(node=further, cpu_percent=0.0, ram_used_bytes=GIB, disk_used_bytes=20 * GIB)
@@ -77,7 +77,7 @@ def test_memory_that_is_used_there_is_not_promised(two: tuple[Node, Node]) -> No
     } == {"machine.ram"}
 
 
-def test_a_port_that_is_busy_here_is_free_there(two: tuple[Node, Node]) -> None:
+def test_port_busy_on_this_host_is_free_on_another_node(two: tuple[Node, Node]) -> None:
     host, further = two
     assert PortAllocator(host).is_port_busy(20_000)
     assert not PortAllocator(further).is_port_busy(20_000)
@@ -89,7 +89,7 @@ def call_on(node: Node) -> Call:
     return Call(invoker=node.identity, node=node, now=timezone.now())
 
 
-def test_a_behavior_is_about_the_node_it_names(two: tuple[Node, Node]) -> None:
+def test_behavior_acts_on_the_node_named_in_the_request(two: tuple[Node, Node]) -> None:
     host, further = two
     status = REGISTRY.entries["/dms/node/onboarding/status"]
     assert run_and_audit_handler(status, call_on(host), {}).wire() == {"onboarded": True}
@@ -100,7 +100,7 @@ def test_a_behavior_is_about_the_node_it_names(two: tuple[Node, Node]) -> None:
         run_and_audit_handler(status, call_on(host), {"Node": "x"})
 
 
-def test_what_nobody_has_measured_is_said(two: tuple[Node, Node]) -> None:
+def test_unmeasured_node_is_reported_as_not_measured(two: tuple[Node, Node]) -> None:
     with pytest.raises(Refusal, match="has not been measured"):
         run_and_audit_handler(
             REGISTRY.entries["/dms/node/hardware/usage"], call_on(two[0]), {"Node": "further"}
@@ -122,7 +122,7 @@ print(",".join(list_consumed_queues(app)))
         ("did:key:zhost", "executor.n"),
     ],
 )
-def test_a_further_machine_does_nothing_of_the_site(host: str, served: str) -> None:
+def test_worker_machine_runs_no_site_wide_tasks(host: str, served: str) -> None:
     import os
 
     environment = {**os.environ, HOST_VARIABLE: host, "DMS_NODE_ID": "n"}

@@ -76,7 +76,7 @@ def holders() -> dict[int, str]:
     return dict(PortReservation.objects.filter(heir=False).values_list("port", "allocation_id"))
 
 
-def test_a_successor_gets_a_full_node_and_nobody_slips_in_between(node: Node, probe: StillProbe) -> None:
+def test_successor_reserves_a_full_node_and_blocks_other_commits(node: Node, probe: StillProbe) -> None:
     old = run(node, "old", ALL, static_ports=(20_000,))
     probe.busy = frozenset({20_000})
     assert commit(node, "new", ALL, "old", static_ports=(20_000,)) == old
@@ -90,7 +90,7 @@ def test_a_successor_gets_a_full_node_and_nobody_slips_in_between(node: Node, pr
     assert [reason.check for reason in caught.value.reasons] == ["cpu", "ram", "disk", "ports"]
 
 
-def test_the_ledger_counts_the_larger_of_both_for_each_resource(node: Node) -> None:
+def test_ledger_counts_the_larger_of_predecessor_and_successor_per_resource(node: Node) -> None:
     run(node, "old", Resources(150, 2 * GIB, GIB, (Gpu(vram_bytes=12 * GIB),)))
     commit(node, "new", Resources(100, 7 * GIB, GIB, (Gpu(vram_bytes=16 * GIB),)), "old")
     view = ledger.ledger(node)
@@ -101,7 +101,7 @@ def test_the_ledger_counts_the_larger_of_both_for_each_resource(node: Node) -> N
     assert figures == [(150, 2, 12), (0, 5, 4), (50, 1, 4)]
 
 
-def test_a_successor_cannot_start_before_its_room_is_released(node: Node) -> None:
+def test_successor_cannot_start_before_the_predecessor_releases_capacity(node: Node) -> None:
     run(node, "old.a", SMALL)
     run(node, "old.b", SMALL)
     commit(node, "new", ALL, "old absent")
@@ -127,7 +127,7 @@ def test_the_predecessor_keeps_everything_if_its_successor_ends_first(node: Node
     assert holders() == {20_000: "old"}
 
 
-def test_a_successor_draws_the_port_of_its_predecessor_even_if_that_was_a_second_choice(node: Node) -> None:
+def test_successor_inherits_the_dynamic_port_of_its_predecessor(node: Node) -> None:
     drawn = {"dynamic_ports": 1, "port_names": ("web",)}
     first = commit(node, "squatter", SMALL, **drawn).ports
     ports = run(node, "old", SMALL, **drawn).ports
@@ -135,7 +135,7 @@ def test_a_successor_draws_the_port_of_its_predecessor_even_if_that_was_a_second
     assert commit(node, "new", SMALL, "old", **drawn).ports == ports != first
 
 
-def test_a_second_successor_waits_for_the_first_in_the_same_room(node: Node) -> None:
+def test_second_successor_waits_for_the_first_on_the_same_capacity(node: Node) -> None:
     run(node, "old", ALL, static_ports=(20_000,))
     commit(node, "first", ALL, "old", static_ports=(20_000,))
     commit(node, "second", ALL, "old", static_ports=(20_000,))
@@ -146,7 +146,7 @@ def test_a_second_successor_waits_for_the_first_in_the_same_room(node: Node) -> 
     assert holders() == {20_000: "second"}
 
 
-def test_only_so_many_successors_wait_in_one_room(node: Node) -> None:
+def test_number_of_waiting_successors_is_limited(node: Node) -> None:
     run(node, "old", ALL)
     for number in range(WAITING_MAX):
         commit(node, f"new{number}", ALL, "old")
@@ -154,7 +154,7 @@ def test_only_so_many_successors_wait_in_one_room(node: Node) -> None:
         commit(node, "more", ALL, "old")
 
 
-def test_nobody_waits_for_a_running_deployment_that_they_do_not_replace(node: Node) -> None:
+def test_successor_never_waits_for_a_deployment_it_does_not_replace(node: Node) -> None:
     run(node, "old", SMALL)
     commit(node, "first", SMALL, "old")
     commit(node, "second", SMALL, "first")
@@ -162,14 +162,14 @@ def test_nobody_waits_for_a_running_deployment_that_they_do_not_replace(node: No
     assert ledger.ledger(node).free.cpu_centicores == 180
 
 
-def test_the_room_of_another_owner_is_not_lent(node: Node) -> None:
+def test_capacity_of_another_owner_is_not_lent(node: Node) -> None:
     run(node, "old", ALL)
     stranger = Identity.objects.create(did="did:key:zstranger", kind=Identity.Kind.PEER)
     with pytest.raises(Refusal, match="cpu"):
         commit(node, "new", SMALL, "old", owner=stranger)
 
 
-def test_a_predecessor_may_start_a_part_again_until_it_has_ended(node: Node) -> None:
+def test_predecessor_may_restart_an_allocation_until_it_has_ended(node: Node) -> None:
     run(node, "old.a", SMALL)
     run(node, "old.b", SMALL, static_ports=(20_000,))
     commit(node, "new", ALL, "old", static_ports=(20_000,))
@@ -190,7 +190,7 @@ def test_a_predecessor_that_starts_again_after_its_end_runs_beside_its_successor
     ledger.allocate_reservation("new")
 
 
-def test_the_machine_frees_what_the_predecessor_really_uses(node: Node, probe: StillProbe) -> None:
+def test_hardware_check_credits_only_the_real_usage_of_the_predecessor(node: Node, probe: StillProbe) -> None:
     amount = Resources(10, 6 * GIB, GIB, (Gpu(vram_bytes=16 * GIB),))
     card = run(node, "old", amount).resources.gpus
     probe.now = usage(ram_used_bytes=15 * GIB, gpus=(GpuUse(CARD, vram_used_bytes=38 * GIB),))
@@ -200,14 +200,14 @@ def test_the_machine_frees_what_the_predecessor_really_uses(node: Node, probe: S
     commit(node, "new", amount, "old", in_use={"old": Resources(ram_bytes=5 * GIB, gpus=card)})
 
 
-def test_what_the_predecessor_wrote_to_volumes_is_not_lent(node: Node) -> None:
+def test_volume_data_of_the_predecessor_is_not_lent(node: Node) -> None:
     run(node, "old", ALL)
     Volume.objects.create(node=node, name="data", used_bytes=GIB, charges={"old": GIB})
     with pytest.raises(Refusal, match="50 GiB needed, 49 GiB available"):
         commit(node, "new", ALL, "old")
 
 
-def test_what_is_kept_for_the_queue_is_never_the_room_of_a_predecessor(node: Node) -> None:
+def test_capacity_held_for_the_queue_excludes_that_of_a_predecessor(node: Node) -> None:
     half = Resources(100, 4 * GIB, GIB)
     run(node, "old", half)
     claimant = Claimant(LedgerHolder(node.identity.pk, "new"), Predecessors(frozenset({"old"})))
@@ -254,7 +254,7 @@ def act(node: Node, random: Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(max(3, examples(20) // 4)))
-def test_whatever_may_run_at_once_fits_and_no_port_has_two_holders(node: Node, seed: int) -> None:
+def test_concurrent_reservations_always_fit_and_no_port_has_two_holders(node: Node, seed: int) -> None:
     random, shared = Random(seed), False
     for _ in range(120):
         act(node, random)

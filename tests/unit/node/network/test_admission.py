@@ -71,14 +71,14 @@ def message(topic: str = HELLO, **members) -> bytes:
         (HELLO, message(wrong="no revocation"), REJECT, "content", 1),
     ],
 )
-def test_the_verdict_names_the_check_and_a_signature_is_the_last_one(topic, data, verdict, check, verified):
+def test_verdict_names_the_failed_check_and_signature_is_checked_last(topic, data, verdict, check, verified):
     reader = Reader()
     judged = GossipAdmission(reader).judge_message("peer", topic, data, 10.0)
     assert (judged.verdict, judged.check, reader.verified_count) == (verdict, check, verified)
     assert judged.message or verdict is ACCEPT
 
 
-def test_a_message_is_verified_once_whoever_sends_it_again():
+def test_duplicate_message_is_not_verified_again():
     reader = Reader()
     admission = GossipAdmission(reader)
     for data, again in ((message(), IGNORE), (message(signed=False), REJECT)):
@@ -89,14 +89,14 @@ def test_a_message_is_verified_once_whoever_sends_it_again():
         assert reader.verified_count == 0
 
 
-def test_what_depends_on_the_moment_is_not_remembered():
+def test_time_dependent_verdict_is_not_cached():
     admission = GossipAdmission(Reader())
     data = message(expires=700.0)
     assert admission.judge_message("a", HELLO, data, 10.0).check == "expiry"
     assert admission.judge_message("a", HELLO, data, 200.0).verdict is ACCEPT
 
 
-def test_a_flood_on_one_topic_takes_nothing_from_others_nor_from_revocations():
+def test_flood_on_one_topic_does_not_starve_other_topics_or_revocations():
     admission = GossipAdmission(Reader())
     found = [
         admission.judge_message("flooder", DEPLOYMENT, message(DEPLOYMENT, n=n), 10.0).check
@@ -110,7 +110,7 @@ def test_a_flood_on_one_topic_takes_nothing_from_others_nor_from_revocations():
     )
 
 
-def test_an_author_is_limited_through_whichever_neighbours_it_comes():
+def test_author_rate_limit_applies_across_all_neighbours():
     admission = GossipAdmission(Reader())
     found = [
         admission.judge_message(f"neighbour{n}", HELLO, message(author="loud", n=n), 10.0).check
@@ -123,7 +123,7 @@ def test_an_author_is_limited_through_whichever_neighbours_it_comes():
     assert admission.judge_message("x", HELLO, message(author="victim"), 10.0).verdict is ACCEPT
 
 
-def test_many_neighbours_together_are_limited_before_anything_is_verified():
+def test_combined_neighbour_rate_limit_applies_before_verification():
     reader = Reader()
     admission = GossipAdmission(reader)
     for n in range(5_000):
@@ -131,7 +131,7 @@ def test_many_neighbours_together_are_limited_before_anything_is_verified():
     assert reader.verified_count == AdmissionLimits().burst * AdmissionLimits().everybody
 
 
-def test_few_messages_with_revocations_are_looked_into_whoever_has_signed_them():
+def test_revocation_messages_have_a_low_verification_limit_for_any_signer():
     reader = Reader()
     admission = GossipAdmission(reader)
     limits = AdmissionLimits()
@@ -147,7 +147,7 @@ def test_few_messages_with_revocations_are_looked_into_whoever_has_signed_them()
 
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 50), st.binary(max_size=4), st.integers(0, 3)), max_size=80))
-def test_what_is_remembered_is_bounded(told):
+def test_admission_tables_are_bounded(told):
     admission = GossipAdmission(Reader(), AdmissionLimits(seen_max=10, buckets_max=5))
     now = 0.0
     for neighbour, data, pause in told:
@@ -160,7 +160,7 @@ def test_what_is_remembered_is_bounded(told):
 
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.binary(max_size=1), st.integers(0, 9), st.floats(0, 5)), max_size=60))
-def test_seen_is_bounded_in_number_and_in_time(told):
+def test_seen_cache_is_bounded_in_size_and_age(told):
     seen, now, put = SeenCache[int](8, 10.0), 0.0, dict[bytes, float]()
     for key, value, pause in told:
         now += pause
@@ -173,13 +173,13 @@ def test_seen_is_bounded_in_number_and_in_time(told):
             assert now - put[key] <= 10.0
 
 
-def test_what_is_seen_again_when_all_places_are_taken_keeps_its_age_and_pushes_out_nothing():
+def test_repeated_entry_in_a_full_seen_cache_keeps_its_age_and_evicts_nothing():
     seen = SeenCache[int](2, 10.0)
     for key, now in ((b"a", 0.0), (b"b", 1.0), (b"a", 5.0), (b"b", 5.0)):
         seen.put(key, 1, now)
     assert (seen.get(b"a", 10.0), seen.get(b"a", 10.5), seen.get(b"b", 10.5)) == (1, None, 1)
 
 
-def test_ids_tell_topics_and_contents_apart():
+def test_message_id_depends_on_topic_and_content():
     assert compute_message_id("ab", b"c") != compute_message_id("a", b"bc")
     assert compute_message_id("a", b"x") == compute_message_id("a", b"x")

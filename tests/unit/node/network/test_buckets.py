@@ -10,7 +10,7 @@ from node.network.buckets import KeyedTokenBuckets, TokenBucket
 
 @settings(deadline=None)
 @given(st.lists(st.floats(0, 3), max_size=200), st.integers(1, 10), st.floats(0.5, 5))
-def test_never_more_is_taken_than_the_burst_and_the_rate(pauses, burst, per_s):
+def test_bucket_never_gives_more_than_burst_plus_refill(pauses, burst, per_s):
     bucket, now, given = TokenBucket(per_s, burst), 0.0, 0
     for pause in pauses:
         now += pause
@@ -21,7 +21,7 @@ def test_never_more_is_taken_than_the_burst_and_the_rate(pauses, burst, per_s):
 
 
 @given(st.lists(st.floats(0, 0.5), max_size=60))
-def test_who_waits_as_long_as_told_keeps_to_the_rate_as_well(steps):
+def test_callers_that_wait_the_returned_delay_stay_within_the_rate(steps):
     bucket, now, out = TokenBucket(10.0, 3.0), 100.0, []
     for step in steps:
         now += step
@@ -31,14 +31,14 @@ def test_who_waits_as_long_as_told_keeps_to_the_rate_as_well(steps):
             assert last - first + 1 <= 3 + 10 * (out[last] - out[first]) + 1e-6
 
 
-def test_more_than_fits_in_may_be_spent_and_is_waited_for():
+def test_spending_more_than_the_burst_returns_a_delay():
     bucket = TokenBucket(per_s=10, burst=10)
     assert bucket.spend(0.0, 25) == 1.5
     assert not bucket.take(1.5)
     assert bucket.count_tokens(100.0) == 10
 
 
-def test_who_does_not_wait_for_a_turn_delays_nobody():
+def test_caller_that_declines_to_wait_does_not_delay_others():
     bucket = TokenBucket(per_s=1.0, burst=1)
     assert bucket.spend(0.0) == 0.0
     for _ in range(100):
@@ -55,7 +55,7 @@ def test_a_clock_that_goes_back_fills_no_bucket():
     assert bucket.take(101.5)
 
 
-def test_each_key_has_its_own_and_the_idlest_is_forgotten():
+def test_each_key_has_its_own_bucket_and_the_idlest_is_evicted():
     buckets = KeyedTokenBuckets(per_s=1.0, burst=1, max_keys=2)
     assert buckets.get_bucket("a").take(0.0)
     assert buckets.get_bucket("b").take(0.0)

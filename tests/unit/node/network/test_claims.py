@@ -69,13 +69,13 @@ def test_incarnations_and_ranks_only_grow(one, other):
 
 @settings(deadline=None)
 @given(CLAIMS, CLAIMS)
-def test_news_are_what_changes_the_rank(known, told):
+def test_claim_is_newer_exactly_when_it_raises_the_rank(known, told):
     assert is_newer_claim(known, told) == (merge_claims(known, told).rank > known.rank)
 
 
 @settings(deadline=None)
 @given(CLAIMS)
-def test_a_claim_comes_out_of_json_as_it_went_in(claim):
+def test_claim_survives_a_json_round_trip(claim):
     assert MemberClaim.parse(claim.document()) == claim
 
 
@@ -99,7 +99,7 @@ def test_a_claim_comes_out_of_json_as_it_went_in(claim):
         {"id": "x", "inc": 1, "state": "alive", "by": ["\x00"]},
     ],
 )
-def test_what_is_no_claim_is_refused(body):
+def test_malformed_claim_is_refused(body):
     with pytest.raises(ValueError, match=r"."):
         MemberClaim.parse(body)
 
@@ -111,7 +111,7 @@ def test_claims_about_two_members_do_not_merge():
 
 @settings(deadline=None)
 @given(CLAIMS)
-def test_digests_are_of_what_tables_must_agree_on(claim):
+def test_claim_hash_covers_only_fields_that_rosters_must_agree_on(claim):
     assert hash_claim(claim) == hash_claim(MemberClaim(claim.id, claim.incarnation, claim.state))
     assert 0 <= hash_claim(claim) < 2**64
     assert 0 <= compute_partition_index(claim.id, 64) < 64

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_flood_keeps_no_honest_message_and_no_revocation_out(kind):
+def test_flood_does_not_block_honest_messages_or_revocations(kind):
     found = Flooded(24, 2, kind, 1, per_s=800.0).run(2.5)
     assert found.honest == 1.0
     assert found.revoked_s < 2.0
@@ -18,5 +18,5 @@ def test_a_flood_keeps_no_honest_message_and_no_revocation_out(kind):
     assert found.seen_most < 1_000
 
 
-def test_what_is_wrongly_signed_is_hardly_looked_at():
+def test_flood_of_forged_messages_causes_few_verifications():
     assert Flooded(24, 2, "forged", 1, per_s=800.0).run(2.5).verified_each_s < 10

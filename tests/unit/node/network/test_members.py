@@ -35,7 +35,7 @@ def test_a_suspicion_lasts_longer_where_there_are_more_members(one, other, obser
 
 @settings(deadline=None)
 @given(st.integers(5, 100_000), st.integers(0, 10))
-def test_more_observers_shorten_it_and_bad_health_lengthens_it(size, observers):
+def test_suspicion_timeout_falls_with_observers_and_rises_with_bad_health(size, observers):
     assert compute_suspicion_timeout_s(PACE, size, observers + 1) <= compute_suspicion_timeout_s(
         PACE, size, observers
     )
@@ -64,7 +64,7 @@ def test_liveness_is_computed_from_timestamps(since, passed, forgiven, size):
         )
 
 
-def test_whom_this_node_hears_itself_has_more_time():
+def test_directly_heard_member_gets_a_later_suspicion_deadline():
     quiet = RosterMember(MemberClaim("x", 1, MemberState.SUSPECTED), 10.0, "")
     heard = RosterMember(MemberClaim("x", 1, MemberState.SUSPECTED), 10.0, "", seen=15.0)
     assert compute_suspicion_deadline(heard, PACE, 5) == compute_suspicion_deadline(quiet, PACE, 5) + 5
@@ -83,7 +83,7 @@ def test_health_stays_in_its_bounds(events, most):
         assert 1 <= health.factor <= most + 1
 
 
-def test_others_that_cannot_reach_it_either_take_the_blame_off_this_node():
+def test_failed_probe_costs_no_health_if_other_members_also_fail():
     health = LocalHealth(8)
     health.record_unanswered_probe(3, 3)
     health.record_unanswered_probe(3, 1)
@@ -99,7 +99,7 @@ ENTRIES = st.lists(
 
 @settings(deadline=None)
 @given(ENTRIES)
-def test_two_tables_of_the_same_members_have_the_same_digests(entries):
+def test_rosters_with_the_same_members_have_the_same_digests(entries):
     last = {
         name: RosterMember(MemberClaim(name, incarnation, state), 0.0, "")
         for name, incarnation, state in entries
@@ -119,7 +119,7 @@ def test_two_tables_of_the_same_members_have_the_same_digests(entries):
     assert (len(grown), grown.there, set(grown.digests())) == (0, 0, {0})
 
 
-def test_parts_are_all_of_the_table():
+def test_partitions_cover_the_whole_roster():
     roster = Roster(RosterMember(MemberClaim(f"m{number}", 0), 0.0, "") for number in range(500))
     assert len(roster.list_partition_members(set(range(PARTS)))) == 500
     assert len(roster.list_partition_members({3})) < 50
@@ -127,7 +127,7 @@ def test_parts_are_all_of_the_table():
 
 @settings(deadline=None)
 @given(st.integers(0, 200), st.integers(0, 10), st.integers(0, 2**32))
-def test_picks_are_different_and_fit(size, count, seed):
+def test_random_member_picks_are_distinct_and_match_the_filter(size, count, seed):
     roster = Roster(RosterMember(MemberClaim(f"m{number}", number), 0.0, "") for number in range(size))
     found = roster.pick(count, random.Random(seed), lambda member: member.claim.incarnation % 2 == 0)
     assert len({member.id for member in found}) == len(found) <= count
@@ -138,7 +138,7 @@ def test_picks_are_different_and_fit(size, count, seed):
 
 @settings(deadline=None)
 @given(st.integers(1, 300), st.integers(0, 2**32))
-def test_everybody_has_a_turn_in_each_round(size, seed):
+def test_every_member_gets_one_turn_per_round(size, seed):
     turns = ShuffledRoundRobin(random.Random(seed))
     for _ in range(2):
         assert sorted(turns.next(size) for _ in range(size)) == list(range(size))
@@ -148,7 +148,7 @@ def test_everybody_has_a_turn_in_each_round(size, seed):
 @given(
     st.lists(st.tuples(st.sampled_from("abcdefghijkl"), st.integers(0, 9)), max_size=60), st.integers(1, 6)
 )
-def test_rumours_are_bounded_and_each_is_sent_so_often(told, most):
+def test_rumours_are_bounded_and_each_is_sent_a_fixed_number_of_times(told, most):
     rumours = Rumours(3, most)
     for name, incarnation in told:
         rumours.add(MemberClaim(name, incarnation))

@@ -21,18 +21,18 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("loss", [0.0, 0.2])
-def test_all_find_each_other_through_one_address(loss):
+def test_all_members_discover_each_other_through_one_address(loss):
     assert Net(20, loss=loss).joined().agreed()
 
 
-def test_a_new_one_is_known_to_twenty_others_within_three_seconds():
+def test_new_member_is_known_to_twenty_others_within_three_seconds():
     net = Net(20).joined()
     net.post("new", net.add("new").join("m7", net.now))
     net.run(3.0)
     assert net.agreed()
 
 
-def test_who_is_connected_anew_is_asked_for_its_whole_table_only_when_it_is_not_known():
+def test_full_roster_is_requested_only_from_an_unknown_new_connection():
     net = Net(5).joined()
     one = net.nodes["m0"]
     (again,) = one.met("m1", net.now)
@@ -47,7 +47,7 @@ def test_who_is_connected_anew_is_asked_for_its_whole_table_only_when_it_is_not_
     assert one.met("m2", net.now)[0].message.kind is MemberMessageKind.JOIN
 
 
-def test_one_that_dies_is_suspected_then_gone_everywhere_and_back_after_its_restart():
+def test_dead_member_is_suspected_then_gone_and_rejoins_after_restart():
     net = Net(5).joined()
     net.dead.add("m3")
     others = [f"m{number}" for number in (0, 1, 2, 4)]
@@ -68,7 +68,7 @@ def test_one_that_dies_is_suspected_then_gone_everywhere_and_back_after_its_rest
     assert net.agreed()
 
 
-def test_one_that_says_goodbye_has_left_and_is_asked_no_more():
+def test_member_that_says_goodbye_stays_marked_as_left():
     net = Net(6).joined()
     net.post("m2", net.nodes["m2"].leave(net.now))
     net.run(2.0)
@@ -78,7 +78,7 @@ def test_one_that_says_goodbye_has_left_and_is_asked_no_more():
     assert {net.sees(name, "m2") for name in net.nodes if name != "m2"} == {MemberState.LEFT}
 
 
-def test_halves_of_a_cut_network_lose_each_other_and_find_together():
+def test_partitioned_halves_mark_each_other_gone_and_then_heal():
     net = Net(6).joined()
     left = {"m0", "m1", "m2"}
     net.cut = lambda one, other: (one in left) != (other in left)
@@ -101,7 +101,7 @@ def test_a_slow_observer_declares_nobody_dead():
     assert net.nodes["m5"].knowledge.health.score > 0
 
 
-def test_members_that_answer_are_never_gone_at_a_fifth_of_loss():
+def test_live_members_are_never_marked_gone_at_20_percent_packet_loss():
     net = Net(12, loss=0.2, seed=3).joined()
     for _ in range(60):
         net.run(2.0)
@@ -109,7 +109,7 @@ def test_members_that_answer_are_never_gone_at_a_fifth_of_loss():
             assert MemberState.GONE not in {net.sees(one, other) for other in net.nodes if other != one}
 
 
-def test_a_liar_makes_nobody_gone_who_answers():
+def test_lying_member_cannot_get_a_live_member_marked_gone():
     net = Net(6).joined()
     for _ in range(30):
         for victim in ("m1", "m2"):
@@ -178,7 +178,7 @@ def test_incarnations_only_grow_and_a_refuted_suspicion_never_ends_in_gone(told)
 
 @settings(deadline=None)
 @given(st.lists(CLAIMS, max_size=30))
-def test_what_was_told_twice_changes_nothing(told):
+def test_repeated_claims_do_not_change_the_roster(told):
     one = knowledge()
     for claim in told:
         one.handle_claim(claim, "o1", 0.0)
@@ -189,7 +189,7 @@ def test_what_was_told_twice_changes_nothing(told):
 
 @settings(deadline=None)
 @given(st.lists(CLAIMS, max_size=12), st.randoms(use_true_random=False))
-def test_tables_that_heard_the_same_agree_whatever_the_order(told, chance):
+def test_rosters_agree_regardless_of_the_order_of_claims(told, chance):
     shuffled = list(told)
     chance.shuffle(shuffled)
     tables = []
@@ -202,7 +202,7 @@ def test_tables_that_heard_the_same_agree_whatever_the_order(told, chance):
     assert tables[0] == tables[1]
 
 
-def test_without_proof_nobody_raises_an_incarnation():
+def test_incarnation_cannot_be_raised_without_proof():
     one = knowledge(proven=lambda claim: claim.proof == "good")
     for state in MemberState:
         assert not one.handle_claim(MemberClaim("x", INCARNATION_MAX, state, proof="forged"), "o1", 0.0)
@@ -215,7 +215,7 @@ def test_without_proof_nobody_raises_an_incarnation():
     assert one.me.incarnation == 3
 
 
-def test_nobody_else_says_where_a_member_is():
+def test_other_members_cannot_change_the_address_of_a_member():
     one = knowledge(proven=lambda claim: claim.proof == "good")
     one.handle_claim(MemberClaim("x", 6, address="here", proof="good"), "x", 0.0)
     for state in (MemberState.ALIVE, MemberState.SUSPECTED):
@@ -247,7 +247,7 @@ def test_members_are_bounded_and_those_long_gone_are_forgotten():
     assert one.roster.get("m0") is None
 
 
-def test_made_up_members_keep_nobody_out_who_comes_itself_nor_push_out_who_was_heard():
+def test_fake_members_cannot_block_or_evict_directly_heard_members():
     one = MembershipState(MemberClaim("me", 0), Roster(), MembershipConfig(members_max=5))
     for name in ("a", "b"):
         assert one.handle_claim(MemberClaim(name, 0), name, 0.0)
@@ -260,7 +260,7 @@ def test_made_up_members_keep_nobody_out_who_comes_itself_nor_push_out_who_was_h
     assert one.roster.changes == changes + 2
 
 
-def test_who_is_gone_makes_room_for_whom_others_tell_of():
+def test_gone_member_is_evicted_for_a_newly_reported_member():
     one = MembershipState(MemberClaim("me", 0), Roster(), MembershipConfig(members_max=3))
     for name in ("a", "b", "c"):
         one.handle_claim(MemberClaim(name, 0), name, 0.0)
@@ -279,7 +279,7 @@ def test_who_is_gone_makes_room_for_whom_others_tell_of():
         )
     )
 )
-def test_no_message_stops_a_member(told):
+def test_no_message_crashes_a_member(told):
     one = MembershipProtocol(MemberClaim("me", 3), random.Random(1), 0.0)
     for at, (sender, kind, sequence, claim) in enumerate(told):
         digests = (1,) * 64 if kind in (MemberMessageKind.DIGESTS, MemberMessageKind.TABLE) else ()
@@ -288,7 +288,7 @@ def test_no_message_stops_a_member(told):
         assert one.next_at > at
 
 
-def test_messages_of_members_do_not_grow_with_their_number():
+def test_message_rate_per_member_does_not_grow_with_network_size():
     rates = []
     for count in (10, 40):
         net = Net(count).joined()

@@ -38,7 +38,7 @@ def asked(request: str, providers: list[str], able: frozenset[str] | None, wante
 
 @settings(deadline=None)
 @given(st.text(max_size=20), st.text(max_size=20))
-def test_a_lot_is_the_same_for_everybody_and_within_its_bounds(request, node):
+def test_sampling_lot_is_deterministic_and_between_zero_and_one(request, node):
     assert compute_lot(request, node) == compute_lot(request, node)
     assert 0.0 <= compute_lot(request, node) < 1.0
 
@@ -55,7 +55,7 @@ def test_lots_are_spread_evenly_and_differ_by_request():
 
 @settings(deadline=None)
 @given(st.integers(1, 20), st.integers(1, 100_000), st.lists(st.integers(0, 30), max_size=30))
-def test_waves_widen_without_a_gap_until_enough_came_or_everybody_was_asked(wanted, known, came):
+def test_waves_widen_without_gaps_until_enough_bids_or_all_were_asked(wanted, known, came):
     tally: BidTally | None = start_tally(wanted, known)
     assert tally is not None
     assert tally.wave.above == 0.0
@@ -76,7 +76,7 @@ def test_waves_widen_without_a_gap_until_enough_came_or_everybody_was_asked(want
 
 @given(st.integers(0, 2**64), st.integers(1, 10))
 @settings(max_examples=20, deadline=None)
-def test_ten_thousand_that_can_all_do_it_send_few_answers(number, wanted):
+def test_ten_thousand_capable_providers_send_few_answers(number, wanted):
     tally, heard = asked(f"request-{number}", TEN_THOUSAND, None, wanted, 10_000)
     assert tally.good >= wanted
     assert len(heard) <= 10 * max(wanted, 5)
@@ -85,7 +85,7 @@ def test_ten_thousand_that_can_all_do_it_send_few_answers(number, wanted):
 
 @pytest.mark.parametrize("known", [2_000, 10_000, 50_000])
 @pytest.mark.parametrize("share", [1.0, 0.1, 0.01])
-def test_it_works_when_the_number_is_roughly_known_and_few_can(known, share):
+def test_sampling_finds_enough_bids_with_a_rough_size_estimate_and_few_capable_providers(known, share):
     able = frozenset(name for name in TEN_THOUSAND if compute_lot("able", name) < share)
     for number in range(4):
         tally, heard = asked(f"request-{number}", TEN_THOUSAND, able, 5, known)
@@ -94,7 +94,7 @@ def test_it_works_when_the_number_is_roughly_known_and_few_can(known, share):
         assert tally.wave.number <= 8
 
 
-def test_fewer_than_wanted_are_all_found():
+def test_all_capable_providers_are_found_when_fewer_than_wanted_exist():
     able = frozenset(TEN_THOUSAND[:3])
     tally, heard = asked("request", TEN_THOUSAND, able, 5, 10_000)
     assert set(heard) == able
@@ -102,12 +102,12 @@ def test_fewer_than_wanted_are_all_found():
     assert tally.has_enough
 
 
-def test_nobody_answers_twice():
+def test_no_provider_answers_twice():
     _, heard = asked("request", TEN_THOUSAND, frozenset(TEN_THOUSAND[:50]), 20, 10_000)
     assert len(heard) == len(set(heard))
 
 
-def test_a_bid_of_somebody_who_was_not_asked_or_came_later_does_not_count():
+def test_bid_from_an_unsampled_or_newly_joined_provider_does_not_count():
     wave = Wave(0, 0.0, 0.5)
     low = next(name for name in TEN_THOUSAND if compute_lot("r", name) < 0.5)
     high = next(name for name in TEN_THOUSAND if compute_lot("r", name) >= 0.5)
@@ -119,7 +119,7 @@ def test_a_bid_of_somebody_who_was_not_asked_or_came_later_does_not_count():
 
 @settings(deadline=None)
 @given(st.floats(0, 1), st.floats(0, 1), st.integers(0, 100))
-def test_a_wave_comes_out_of_json_as_it_went_in(one, other, number):
+def test_wave_survives_a_json_round_trip(one, other, number):
     above, rate = sorted((one, other))
     if above < rate:
         wave = Wave(number, above, rate)
@@ -132,6 +132,6 @@ def test_a_wave_comes_out_of_json_as_it_went_in(one, other, number):
 @pytest.mark.parametrize(
     "body", [None, {}, {"Wave": -1, "Above": 0, "Rate": 1}, {"Wave": 1, "Above": "0", "Rate": 1}]
 )
-def test_what_is_no_wave_is_refused(body):
+def test_malformed_wave_is_refused(body):
     with pytest.raises(ValueError, match=r"."):
         Wave.parse(body)

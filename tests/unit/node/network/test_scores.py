@@ -30,7 +30,7 @@ def after(*deeds: ScoreEvent, at: float = 0.0) -> PeerScore:
     return score
 
 
-def test_the_references_good_part_is_six_points():
+def test_positive_score_is_capped_at_six_points_as_in_the_reference():
     assert compute_total_score(after(ScoreEvent.HELLO_BOTH, ScoreEvent.PROTOCOL), 0.0) == 6.0
     assert compute_total_score(after(*[ScoreEvent.HELLO_BOTH] * 9), 0.0) == 5.0
 
@@ -55,7 +55,7 @@ def test_a_ban_expires_and_the_next_one_is_longer():
     assert clear_expired_ban(score, 1.0) is score
 
 
-def test_what_a_peer_did_fades_and_what_it_is_does_not():
+def test_misbehavior_decays_while_the_hello_score_stays():
     score = after(ScoreEvent.HELLO_BOTH, ScoreEvent.FLOOD)
     later = decay_score(score, NUMBERS.score_decay_s / 2)
     assert abs(later.counts[ScoreEvent.FLOOD] - 0.1) < 1e-9
@@ -82,7 +82,7 @@ def test_the_reasons_add_up_to_the_score(deeds):
 
 @settings(deadline=None)
 @given(DEEDS, st.floats(0, 1e5), st.floats(0, 1e5))
-def test_fading_twice_is_fading_once(deeds, one, two):
+def test_decay_in_two_steps_equals_decay_in_one(deeds, one, two):
     score = PeerScore("peer", 0.0)
     for deed, count, _ in deeds:
         score = apply_score_event(score, deed, 0.0, count)
@@ -94,7 +94,7 @@ def test_fading_twice_is_fading_once(deeds, one, two):
 
 @settings(deadline=None)
 @given(DEEDS)
-def test_good_deeds_never_lower_a_score_and_bad_ones_never_raise_it(deeds):
+def test_good_events_never_lower_a_score_and_bad_events_never_raise_it(deeds):
     score, now = PeerScore("peer", 0.0), 0.0
     for deed, count, pause in deeds:
         before = compute_total_score(score, now)
@@ -104,7 +104,7 @@ def test_good_deeds_never_lower_a_score_and_bad_ones_never_raise_it(deeds):
         now += pause
 
 
-def test_many_peers_are_bounded_and_the_banned_are_forgotten_last():
+def test_score_table_is_bounded_and_evicts_banned_peers_last():
     scores = PeerScores(3)
     for _ in range(2):
         scores.record_event("bad", ScoreEvent.INVALID, 0.0)
@@ -114,7 +114,7 @@ def test_many_peers_are_bounded_and_the_banned_are_forgotten_last():
     assert scores.get_score("bad", 20.0).is_banned(20.0)
 
 
-def test_a_peer_does_not_lose_its_score_by_going_away():
+def test_peer_score_persists_across_a_disconnect():
     scores = PeerScores()
     scores.record_verdict("peer", "signature", True, 0.0)
     scores.record_verdict("peer", "duplicate", False, 0.0)

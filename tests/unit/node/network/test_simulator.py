@@ -15,7 +15,7 @@ from node.network.roster import Roster
 pytestmark = pytest.mark.slow
 
 
-def test_the_same_seed_gives_the_same_run_and_news_reach_all():
+def test_same_seed_gives_the_same_run_and_updates_reach_all_members():
     one = spread(150, 7)
     assert one == spread(150, 7)
     assert one != spread(150, 8)
@@ -24,7 +24,7 @@ def test_the_same_seed_gives_the_same_run_and_news_reach_all():
     assert one.all_s < 2.0
 
 
-def test_a_death_is_noticed_by_all_and_nobody_else_is_held_for_gone():
+def test_death_is_detected_by_all_members_without_false_positives():
     found = death(60, 3)
     assert found.all_s < 30.0
     assert found.wrongly == 0
@@ -35,7 +35,7 @@ ENTRIES = st.lists(st.tuples(st.integers(0, 9), st.integers(0, 3), st.sampled_fr
 
 @settings(deadline=None)
 @given(ENTRIES)
-def test_a_shared_table_is_as_one_of_its_own(entries):
+def test_shared_roster_behaves_like_a_private_roster(entries):
     members = [RosterMember(MemberClaim(f"m{number}", 0), 0.0, "") for number in range(6)]
     shared = SharedRoster(Common(members), "m0")
     own = Roster(members[1:])

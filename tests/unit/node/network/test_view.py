@@ -33,7 +33,7 @@ def ids(found: list[RosterMember]) -> set[str]:
     return {member.id for member in found}
 
 
-def test_few_members_are_all_in_it_and_of_many_each_chooses_its_own():
+def test_view_holds_all_of_few_members_and_a_spread_subset_of_many():
     assert len(view(roster(20), 1).list_neighbours(0.0)) == 20
     members = roster(400)
     chosen = Counter(one for seed in range(400) for one in ids(view(members, seed).list_neighbours(0.0)))
@@ -42,7 +42,7 @@ def test_few_members_are_all_in_it_and_of_many_each_chooses_its_own():
     assert max(chosen.values()) < 60
 
 
-def test_it_stays_as_it_is_but_for_one_now_and_then():
+def test_view_is_stable_except_for_occasional_rotation_of_one_member():
     one = view(roster(400), 1)
     before = ids(one.list_neighbours(0.0))
     assert ids(one.list_neighbours(PACE.view_look_s + 1)) == before
@@ -53,7 +53,7 @@ def test_it_stays_as_it_is_but_for_one_now_and_then():
     assert one.take_evicted() == []
 
 
-def test_who_is_chosen_again_at_once_has_made_no_room():
+def test_member_that_is_chosen_again_immediately_is_not_evicted():
     one, now, left = view(roster(21), 1), 0.0, 0
     for _ in range(20):
         now += PACE.view_swap_s * 1.3
@@ -64,7 +64,7 @@ def test_who_is_chosen_again_at_once_has_made_no_room():
     assert 0 < left < 19
 
 
-def test_who_is_out_of_reach_is_not_judged_and_makes_room():
+def test_unreachable_member_is_not_probed_and_is_replaced_in_the_view():
     one = view(roster(400), 1, reached=lambda member_id: member_id.endswith(("1", "2", "3")))
     for _ in range(40):
         asked = one.choose_probe_target(0.0)
@@ -77,7 +77,7 @@ def test_who_is_out_of_reach_is_not_judged_and_makes_room():
     assert sum(member.id.endswith(("1", "2", "3")) for member in found) > 15
 
 
-def test_who_was_lost_and_refutes_is_not_suspected_again():
+def test_member_that_refutes_its_loss_is_not_suspected_again():
     lost: set[str] = set()
     one = view(roster(400), 1, reached=lambda member_id: member_id not in lost)
     victim = next(iter(ids(one.list_neighbours(0.0))))
@@ -88,7 +88,7 @@ def test_who_was_lost_and_refutes_is_not_suspected_again():
     assert victim not in {found.id for _ in range(60) if (found := one.choose_probe_target(1.0))}
 
 
-def test_news_and_deaths_go_round_among_members_that_are_not_all_connected():
+def test_updates_and_deaths_spread_in_a_partially_connected_network():
     world = Members(150, 5, loss=0.1, pace=PACE)
     world.loop.run(1.0)
     assert not world.connected("m0", "m1") or not world.connected("m0", "m2")
@@ -112,7 +112,7 @@ class Cut(Members):
         return not self.dead & {member, other} and super().connected(member, other)
 
 
-def test_who_dies_before_anybody_has_chosen_it_is_gone_everywhere_all_the_same():
+def test_dead_member_that_is_in_no_view_is_still_marked_gone_everywhere():
     world = Cut(24, 1, pace=MembershipConfig(view=6))
     world.loop.run(5.0)
     world.post("new", world.start("new").join("m0", 5.0))
@@ -126,7 +126,7 @@ def test_who_dies_before_anybody_has_chosen_it_is_gone_everywhere_all_the_same()
     assert not any(world.nodes[name].roster.away.keys() - {"new"} for name in others)
 
 
-def test_news_that_cannot_be_sent_do_not_count_as_told():
+def test_unsendable_claims_do_not_count_as_sent():
     there: set[str] = set()
     one = MembershipProtocol(
         MemberClaim("me", 1),
@@ -148,7 +148,7 @@ def test_news_that_cannot_be_sent_do_not_count_as_told():
     assert told == {"m2"}
 
 
-def test_with_whom_a_node_keeps_in_touch_is_asked_in_its_turn_however_many_members_somebody_makes_up():
+def test_neighbours_are_still_probed_despite_many_fake_members():
     members, kept = roster(5_000), {"m7", "m4711"}
     for one in kept:
         members.touch(one, 0.0)
@@ -164,7 +164,7 @@ def test_with_whom_a_node_keeps_in_touch_is_asked_in_its_turn_however_many_membe
     assert asked >= kept
 
 
-def test_whom_a_node_keeps_and_does_not_reach_is_suspected_once_and_asked_again_when_it_is_back():
+def test_unreachable_neighbour_is_suspected_once_and_probed_again_on_return():
     members, reached = roster(5_000), {"m7"}
     members.touch("m7", 0.0)
     there = MemberPredicates(

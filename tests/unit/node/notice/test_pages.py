@@ -32,7 +32,7 @@ def test_the_bell_counts_a_persons_unread_notices_and_shows_the_newest(people):
     assert "job0 has" in second and "job5 has" not in second
 
 
-def test_opening_a_notice_marks_it_and_leads_to_its_page(people):
+def test_opening_a_notice_marks_it_read_and_redirects_to_its_page(people):
     tell(people)
     key, bob = Notice.objects.get().pk, people.client("bob")
     assert people.client("alice").post("/notices/", {"open": key, "until": key}).url == "/notices/"
@@ -41,7 +41,7 @@ def test_opening_a_notice_marks_it_and_leads_to_its_page(people):
     assert count(bob) == ""
 
 
-def test_marking_all_leaves_a_notice_that_came_after_the_page(people):
+def test_mark_all_read_skips_notices_newer_than_the_page(people):
     tell(people)
     seen, bob = Notice.objects.get().pk, people.client("bob")
     tell(people, key="later")
@@ -50,13 +50,13 @@ def test_marking_all_leaves_a_notice_that_came_after_the_page(people):
     assert ask(people, "bob", "read") == {"Marked": 1}
 
 
-def test_a_title_stays_text(people):
+def test_html_in_a_notice_is_escaped(people):
     notify_person(people.identity("bob"), Kind.FAILED, key="a", title="<b>web</b>", text="<i>why</i>")
     page = people.client("bob").get("/notices/").text
     assert "&lt;b&gt;web" in page and "<b>web" not in page and "<i>why" not in page
 
 
-def test_only_the_person_follows_their_bell(people):
+def test_only_the_recipient_can_subscribe_to_their_bell_updates(people):
     group = format_notices_group(people.identity("bob").pk)
     assert [filter_allowed_groups(people.identity(name), [group]) for name in ("bob", "alice")] == [
         [group],
@@ -64,7 +64,7 @@ def test_only_the_person_follows_their_bell(people):
     ]
 
 
-def test_a_kind_that_the_bell_does_not_take_is_listed_without_being_counted(people, secret):
+def test_kind_disabled_for_the_bell_is_listed_but_not_counted(people, secret):
     bob = people.client("bob")
     bob.post(CHANNELS, {"do": "choose", "shown": ["bell", "mail"], "kinds-bell": ["ended"]})
     tell(people)

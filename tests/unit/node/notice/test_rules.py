@@ -29,7 +29,7 @@ from node.notice.rules.outbound import compute_delivery_backoff_s
     ],
     ids=lambda value: value[:40],
 )
-def test_a_wrong_address_is_refused_with_its_fault(text, said):
+def test_invalid_channel_address_is_refused_with_a_reason(text, said):
     with pytest.raises(Refusal, match=said):
         parse_channel_address(text, ["slack"])
 
@@ -38,7 +38,7 @@ def test_an_administrator_may_use_every_scheme_and_option():
     assert parse_channel_address("Slack://a/b/c?template=/a/file", None).shown == "slack://"
 
 
-def test_no_text_breaks_the_reader_or_shows_its_token():
+def test_address_parser_never_crashes_or_reveals_the_token():
     chance = random.Random(38)
     parts = [*"/:@?#&;[]%.= \nü", "host", "80", "::1", "://", "format"]
     accepted = 0
@@ -54,17 +54,17 @@ def test_no_text_breaks_the_reader_or_shows_its_token():
     assert accepted > 300
 
 
-def test_the_list_of_schemes_gets_its_usual_form():
+def test_scheme_list_is_normalized():
     assert validate_scheme_list("Slack://,tgram  slack") == "slack, tgram"
     for wrong in ("https", "a/b"):
         with pytest.raises(Refusal):
             validate_scheme_list(wrong)
 
 
-def test_pauses_double_up_to_an_hour():
+def test_retry_delay_doubles_up_to_an_hour():
     assert [compute_delivery_backoff_s(tries) for tries in (1, 2, 3, 11, 10_000)] == [5, 10, 20, 3600, 3600]
     assert (compute_delivery_backoff_s(1, 60), compute_delivery_backoff_s(1, float("inf"))) == (60, 3600)
 
 
-def test_every_kind_has_its_words():
+def test_every_notice_kind_has_a_description():
     assert set(NOTICE_KIND_INFO) == set(Kind)

@@ -41,7 +41,7 @@ def log(people, name="bob") -> list[tuple[str, int, str]]:
     ]
 
 
-def test_the_library_of_the_specification_verifies_a_webhook(people, hooks, secret):
+def test_standard_webhooks_library_verifies_the_signature(people, hooks, secret):
     tell(people)
     tell(people, "charlie")
     work()
@@ -90,7 +90,7 @@ def test_a_worker_that_dies_after_sending_causes_a_repeat_with_the_same_id(peopl
     assert [one.id for one in hooks.got] == [str(Notice.objects.get().uid)] * 2
 
 
-def test_the_site_gives_up_after_three_days_until_the_person_asks_again(people, hooks, secret):
+def test_delivery_fails_after_three_days_and_can_be_retried_manually(people, hooks, secret):
     hooks.status = 500
     tell(people)
     work()
@@ -105,7 +105,7 @@ def test_the_site_gives_up_after_three_days_until_the_person_asks_again(people, 
     assert log(people) == [("delivered", 3, "status 200")] and len({one.id for one in hooks.got}) == 1
 
 
-def test_a_receiver_can_ask_for_a_pause_or_for_no_more(people, hooks, secret):
+def test_receiver_can_request_a_retry_delay_or_disable_the_channel(people, hooks, secret):
     hooks.status, hooks.headers = 429, {"Retry-After": "600"}
     tell(people)
     work()
@@ -133,7 +133,7 @@ def test_a_private_address_gets_nothing_unless_the_operator_allows_it(people, ho
     assert hooks.got == [] and state == "failed" and "not public" in answer and ALLOWED_VARIABLE in answer
 
 
-def test_an_answer_that_never_ends_is_cut(people, hooks, secret, monkeypatch):
+def test_endless_response_times_out(people, hooks, secret, monkeypatch):
     monkeypatch.setitem(vars(NUMBERS), "notice_timeout_s", 0.4)
     hooks.slow = True
     tell(people)
@@ -162,7 +162,7 @@ def test_https_needs_a_trusted_certificate_and_has_the_same_time_limit(people, t
         assert log(people)[0] == ("waiting", 1, "no valid answer within 1 s")
 
 
-def test_a_login_in_the_address_becomes_a_header(people, hooks):
+def test_credentials_in_the_url_become_a_basic_auth_header(people, hooks):
     added = ask(people, "bob", "channel/add", Name="ci", SecretURL=hooks.url.replace("//", "//me:p%40ss@"))
     tell(people)
     work()
@@ -170,7 +170,7 @@ def test_a_login_in_the_address_becomes_a_header(people, hooks):
     assert added["Shown"] == f"http://127.0.0.1:{hooks.port}"
 
 
-def test_a_former_secret_signs_for_a_day(people, hooks, secret):
+def test_previous_secret_still_signs_for_a_day_after_rotation(people, hooks, secret):
     new = ask(people, "bob", "channel/renew", Name="ci")["Secret"]
     tell(people)
     work()
@@ -183,7 +183,7 @@ def test_a_former_secret_signs_for_a_day(people, hooks, secret):
         after.verified(secret)
 
 
-def test_no_row_answer_page_or_log_has_an_address_or_a_secret(people, hooks, secret, caplog):
+def test_channel_address_and_secret_appear_in_no_row_response_page_or_log(people, hooks, secret, caplog):
     caplog.set_level(logging.DEBUG)
     with pytest.raises(Refusal) as refused:
         ask(people, "bob", "channel/add", Name="chat", SecretURL="slack://hidden-token")
@@ -206,7 +206,7 @@ def test_no_row_answer_page_or_log_has_an_address_or_a_secret(people, hooks, sec
     assert admin.status_code == 200 and "hidden-token" not in text and secret not in text
 
 
-def test_a_closed_account_gets_nothing_more(people, hooks, secret):
+def test_deactivated_account_gets_no_deliveries(people, hooks, secret):
     tell(people)
     route_new_notices()
     set_user_active(people.bob, False)
@@ -215,7 +215,7 @@ def test_a_closed_account_gets_nothing_more(people, hooks, secret):
     assert hooks.got == [] and [one.state for one in Delivery.objects.all()] == ["failed"]
 
 
-def test_owner_of_waiting_work_hears_of_its_machine_without_being_an_operator(people, hooks, secret):
+def test_owner_of_waiting_work_is_notified_about_its_machine_without_being_operator(people, hooks, secret):
     notify_person(people.bob.identity, Kind.NODE_LOST, key="n", title="offline", path="/deployments/")
     work()
     assert len(hooks.got) == ask(people, "bob", "list")["Total"] == 1
@@ -231,7 +231,7 @@ def test_a_former_operator_gets_and_sees_nothing_about_the_site(people, hooks, s
     assert hooks.got == [] and log(people) == [] and ask(people, "bob", "list")["Total"] == 0
 
 
-def test_a_channel_takes_only_its_kinds_and_nothing_while_it_is_off(people, hooks, secret):
+def test_channel_gets_only_its_kinds_and_nothing_while_disabled(people, hooks, secret):
     ask(people, "bob", "channel/set", Name="ci", Kinds=["ended"])
     tell(people, key="a")
     tell(people, key="b", kind=Kind.ENDED)
@@ -242,7 +242,7 @@ def test_a_channel_takes_only_its_kinds_and_nothing_while_it_is_off(people, hook
     assert [one.document["data"]["title"] for one in hooks.got] == ["b has failed"]
 
 
-def test_mail_is_repeated_with_the_same_id_and_leads_to_the_page(people, mails):
+def test_mail_is_retried_with_the_same_id_and_links_to_the_page(people, mails):
     mails.reply = "451 later"
     tell(people)
     tell(people, key="quiet", kind=Kind.SHARED)
@@ -260,7 +260,7 @@ def test_mail_is_repeated_with_the_same_id_and_leads_to_the_page(people, mails):
     assert again.get_content().split()[:3] == ["Größe:", "2", "https://lab.example/queue/"]
 
 
-def test_a_mail_that_is_refused_for_good_is_not_repeated(people, mails):
+def test_permanently_rejected_mail_is_not_retried(people, mails):
     mails.reply = "554 not wanted"
     tell(people)
     work()
@@ -268,7 +268,7 @@ def test_a_mail_that_is_refused_for_good_is_not_repeated(people, mails):
     assert (len(mails.got), Delivery.objects.get().state) == (1, "failed")
 
 
-def test_the_test_of_mail_says_what_is_missing(people, mails):
+def test_test_mail_reports_a_missing_address_or_mail_server(people, mails):
     with pytest.raises(Refusal, match="your account has no e-mail address"):
         ask(people, "charlie", "channel/test", Name="mail")
     ask(people, "alice", "/dms/site/settings/set", mail_host="")
@@ -292,14 +292,14 @@ def test_a_member_uses_apprise_only_while_its_scheme_is_allowed(people, hooks):
     assert [state for state, *_ in log(people)] == ["failed", "delivered"]
 
 
-def test_a_test_says_that_apprise_does_not_know_an_address(people):
+def test_test_delivery_reports_an_address_that_apprise_cannot_parse(people):
     ask(people, "alice", "channel/add", Name="chat", SecretURL="nosuchservice://x")
     ask(people, "alice", "channel/test", Name="chat")
     work()
     assert "does not understand the address" in log(people, "alice")[0][2]
 
 
-def test_tests_and_channels_are_limited(people, hooks, secret):
+def test_manual_test_deliveries_and_channel_count_are_limited(people, hooks, secret):
     with pytest.raises(Refusal, match="many by hand"):
         for _ in range(NUMBERS.notice_tests_burst + 5):
             ask(people, "bob", "channel/test", Name="ci")

@@ -18,19 +18,19 @@ def told() -> list[tuple[str, str]]:
     return sorted(Notice.objects.values_list("to__name", "title"))
 
 
-def test_the_same_cause_tells_each_person_once(people):
+def test_same_cause_notifies_each_person_once(people):
     for name in ("bob", "bob", "alice"):
         notify_person(people.identity(name), Kind.FAILED, key="k" * 500, title="web\nhas failed")
     assert told() == [("alice", "web has failed"), ("bob", "web has failed")]
 
 
-def test_an_identity_without_an_account_is_told_nothing(people):
+def test_identity_without_an_account_gets_no_notice(people):
     notify_person(people.node.identity, Kind.FAILED, key="a", title="failed")
     notify_person(None, Kind.FAILED, key="a", title="failed")
     assert told() == []
 
 
-def test_only_operators_and_admins_with_an_open_account_hear_of_the_site(people):
+def test_only_active_operators_and_admins_get_site_notices(people):
     create_user("olga", role="operator")
     set_user_active(create_user("gone", role="operator"), False)
     assign_role(create_user("former", role="operator"), "viewer")
@@ -38,7 +38,7 @@ def test_only_operators_and_admins_with_an_open_account_hear_of_the_site(people)
     assert told() == [("alice", "lost"), ("olga", "lost")]
 
 
-def test_a_cause_that_comes_back_after_it_was_mended_is_a_new_notice(people):
+def test_cause_that_recurs_after_being_resolved_creates_a_new_notice(people):
     def sweep(title: str) -> None:
         for key in ("disk:a", "disk:b", "disk:c", "home"):
             notify_operators(Kind.DISK_FULL, key=key, title=f"{title} {key}")

@@ -14,11 +14,11 @@ ROWS = [
 ]
 
 
-def test_json_lines_are_the_rows() -> None:
+def test_json_lines_export_has_one_object_per_row() -> None:
     assert [json.loads(line) for line in format_json_lines(ROWS).splitlines()] == ROWS
 
 
-def test_a_table_has_a_head_and_no_formulas() -> None:
+def test_csv_export_has_a_header_and_escapes_formulas() -> None:
     head, first, second = csv.reader(io.StringIO(format_csv(ROWS)))
     assert head == ["at", "kind", "text", "data"]
     assert first[2:] == ["'=cmd()", '{"to": "Running"}']

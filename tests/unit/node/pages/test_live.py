@@ -27,7 +27,7 @@ class Clock:
 
 
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.floats(0, 0.3)), max_size=60))
-def test_a_group_is_never_announced_faster_than_the_limit_and_the_last_change_is_announced(steps):
+def test_live_updates_are_throttled_and_the_last_change_is_published(steps):
     clock, sent = Clock(), []
     publisher = LivePublisher(lambda group: sent.append((group, clock.now)), interval_s=0.1, clock=clock)
     last = {}
@@ -65,7 +65,7 @@ def test_a_failing_broker_is_logged_once_and_never_raised(caplog):
     assert caplog.text.count(said) == 2
 
 
-def test_what_waits_is_bounded(monkeypatch):
+def test_number_of_pending_groups_is_bounded(monkeypatch):
     monkeypatch.setattr(live, "WAITING_MAX", 10)
     publisher = LivePublisher(lambda group: None, interval_s=0.1)
     for number in range(100):

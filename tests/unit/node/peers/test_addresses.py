@@ -36,7 +36,7 @@ def record() -> AddressRecord:
         ("http://localhost:1", "http://localhost:1"),
     ],
 )
-def test_an_address_is_kept_in_its_shortest_form(text, address):
+def test_site_url_is_normalized(text, address):
     assert validate_site_url(text) == address
 
 
@@ -55,13 +55,13 @@ def test_an_address_is_kept_in_its_shortest_form(text, address):
         "https://" + "x" * 600,
     ],
 )
-def test_what_is_no_address_is_refused(text):
+def test_invalid_site_url_is_refused(text):
     with pytest.raises(Refusal) as refused:
         validate_site_url(text)
     assert refused.value.code == "bad_address"
 
 
-def test_plain_http_stays_on_this_machine():
+def test_plain_http_to_other_machines_is_refused_unless_allowed():
     with pytest.raises(Refusal) as refused:
         validate_site_url("http://192.0.2.1:8765")
     assert refused.value.code == "plain_http"
@@ -69,7 +69,7 @@ def test_plain_http_stays_on_this_machine():
     assert validate_site_url("http://192.0.2.1:8765", allow_http=True) == "http://192.0.2.1:8765"
 
 
-def test_a_record_is_read_as_it_was_signed():
+def test_signed_address_record_survives_a_round_trip():
     made = record()
     assert AddressRecord.parse(made.document(), now_ns=NOW) == made
 
@@ -87,20 +87,20 @@ def test_a_record_is_read_as_it_was_signed():
         ("sig", ""),
     ],
 )
-def test_a_record_with_any_member_altered_is_refused(member, value):
+def test_address_record_with_any_altered_field_is_refused(member, value):
     with pytest.raises(Refusal) as refused:
         AddressRecord.parse(record().document() | {member: value}, now_ns=NOW)
     assert "signature" in refused.value.detail
 
 
 @pytest.mark.parametrize("document", [None, [], "x", {}, {"did": {"uri": "did:key:x"}}, {"addresses": [1]}])
-def test_what_is_no_record_is_refused(document):
+def test_malformed_address_record_is_refused(document):
     with pytest.raises(Refusal) as refused:
         AddressRecord.parse(document, now_ns=NOW)
     assert refused.value.code == "bad_address_record"
 
 
-def test_an_old_record_and_one_of_the_future_are_refused_by_the_signers_clock():
+def test_expired_and_future_records_are_refused_using_the_signers_clock():
     with pytest.raises(Refusal, match="expired"):
         AddressRecord.parse(record().document(), now_ns=NOW + 31 * DAY)
     with pytest.raises(Refusal, match="future"):
@@ -109,13 +109,13 @@ def test_an_old_record_and_one_of_the_future_are_refused_by_the_signers_clock():
 
 
 @given(st.integers(0, 2**62), st.integers(-(2**40), 2**40), st.integers(0, 2**33), st.integers(0, 2**33))
-def test_the_offset_is_right_within_half_of_what_the_ways_differ(sent, offset, there, back):
+def test_clock_offset_error_is_at_most_half_the_latency_asymmetry(sent, offset, there, back):
     read_there = sent + there + offset
     found = estimate_clock_offset_ns(sent, read_there, sent + there + back)
     assert abs(found - offset) <= abs(there - back) / 2 + 1
 
 
-def test_a_clock_is_spoken_of_only_when_it_is_off():
+def test_clock_offset_is_described_only_when_significant():
     assert describe_clock_offset(None) == describe_clock_offset(9_000) == describe_clock_offset(-10_000) == ""
     assert describe_clock_offset(12_400) == "its clock is 12 s ahead of ours"
     assert describe_clock_offset(-90_000) == "its clock is 90 s behind ours"
@@ -130,6 +130,6 @@ MEMBER = st.sampled_from(["did", "name", "peers", "addresses", "issued", "exp", 
 
 
 @given(st.dictionaries(MEMBER, JSON, max_size=4))
-def test_whatever_a_record_holds_it_is_read_or_refused(changes):
+def test_record_with_arbitrary_content_is_refused_without_crashing(changes):
     with pytest.raises(Refusal):
         AddressRecord.parse(record().document() | {"sig": ""} | changes, now_ns=NOW)

@@ -30,7 +30,7 @@ class Asking(HostSeen):
         return b"[]"
 
 
-def test_a_broadcast_is_published_for_this_sites_people_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_broadcast_is_published_only_for_users_of_this_site(monkeypatch: pytest.MonkeyPatch) -> None:
     host, own, stranger = Asking(), Sender(), Sender()
     with house() as here, host_sees(host):
 

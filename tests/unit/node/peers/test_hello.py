@@ -83,12 +83,12 @@ def greeting_from(here, other: Other, **changes) -> dict[str, Any]:
     return content(invocation.receive(message.to_json()))
 
 
-def test_a_hello_without_more_is_answered_as_the_reference_does(here):
+def test_minimal_hello_gets_the_same_reply_as_in_the_reference(here):
     message = Sender().trusted().message(here.handle, hello.HELLO)
     assert content(invocation.receive(message.to_json())) == {"DID": {"uri": here.node.identity.did}}
 
 
-def test_whoever_says_hello_learns_the_clock_and_pulls(here, there):
+def test_greeting_a_peer_measures_its_clock_and_pulls_revocations(here, there):
     peer, revocation = known(there), revoked_there(there)
     there.answer = lambda envelope: said(there, revocation, cursor=7)
     greeting = hello.greet_peer(peer)
@@ -125,7 +125,7 @@ def test_pages_of_revocations_are_pulled_until_there_are_no_more(here, there):
     assert hello.greet_peer(known(there)).revocations == 3
 
 
-def test_a_revocation_that_does_not_verify_keeps_no_other_out(here, there):
+def test_invalid_revocation_does_not_block_valid_ones(here, there):
     good, bad = revoked_there(there), revoked_there(there)
     altered = bad.document()
     altered["dms"]["exp"] += 1
@@ -138,7 +138,7 @@ def test_a_revocation_that_does_not_verify_keeps_no_other_out(here, there):
 @pytest.mark.parametrize(
     "odd", [{"subject": f"did:x:{'y' * 154}", "nonce": bytes(64)}, {"subject": "did:x:\0"}, {"path": "/x\0"}]
 )
-def test_a_revocation_that_no_database_keeps_holds_up_no_other(here, there, odd):
+def test_unstorable_revocation_does_not_block_others(here, there, odd):
     token = issue_token(
         there.key,
         action="delegate",
@@ -155,7 +155,7 @@ def test_a_revocation_that_no_database_keeps_holds_up_no_other(here, there, odd)
 
 
 @pytest.mark.parametrize("ahead_s", [15, -15, 3600, -3600])
-def test_a_clock_that_is_off_is_said_in_seconds_on_this_side(here, there, ahead_s):
+def test_sender_of_a_hello_reports_clock_offset_in_seconds(here, there, ahead_s):
     there.clock_ahead_ns = ahead_s * NS
     greeting = hello.greet_peer(known(there))
     (event,) = NodeEvent.objects.filter(kind="clock")
@@ -169,7 +169,7 @@ def test_a_clock_that_is_off_is_said_in_seconds_on_this_side(here, there, ahead_
 
 
 @pytest.mark.parametrize("ahead_s", [60, -60])
-def test_and_on_the_other(here, ahead_s):
+def test_receiver_of_a_hello_reports_clock_offset_in_seconds(here, ahead_s):
     other, began = Other(clock_ahead_ns=ahead_s * NS), time.monotonic()
     answer = greeting_from(here, other)
     offset_s = (Peer.objects.get().clock_offset_ms or 0) / 1000
@@ -180,7 +180,7 @@ def test_and_on_the_other(here, ahead_s):
     assert "Clock" not in greeting_from(here, Other())
 
 
-def test_who_says_hello_is_known_by_what_it_has_signed_itself(here):
+def test_hello_sender_is_stored_from_its_own_signed_record(here):
     other = Other(name="lab")
     assert greeting_from(here, other)["Record"]["addresses"] == ["http://127.0.0.1:8765"]
     assert (Peer.objects.get().name, Peer.objects.get().via) == ("lab", "hello")
@@ -188,7 +188,7 @@ def test_who_says_hello_is_known_by_what_it_has_signed_itself(here):
     assert answer["type"].endswith("bad_address_record")
 
 
-def test_a_site_that_does_not_know_where_it_listens_tells_no_address(here, there, monkeypatch):
+def test_site_without_a_known_listen_address_sends_no_address_record(here, there, monkeypatch):
     """Else the others would forget the addresses that they know."""
     monkeypatch.delenv("DMS_ADVERTISE")
     peer = known(there)
@@ -200,7 +200,7 @@ def test_a_site_that_does_not_know_where_it_listens_tells_no_address(here, there
     assert Peer.objects.get(pk=peer.pk).addresses == there.record().document()["addresses"]
 
 
-def test_revocations_are_given_out_in_the_order_they_came(here):
+def test_revocations_are_listed_in_arrival_order(here):
     tokens = [
         services.grant_capabilities(here.node.identity, Other().did, ["/public"], timedelta(days=1))
         for _ in range(4)
@@ -244,7 +244,7 @@ def test_a_revocation_is_pushed_until_it_has_arrived(here, there):
     assert not Outgoing.objects.exists()
 
 
-def test_what_is_told_here_goes_on_to_others_once(here, there):
+def test_received_revocation_is_forwarded_to_other_peers_once(here, there):
     known(there)
     revocation = revoked_there(Other())
     payload = {"Token": TokenList((revocation,)).document()}
@@ -255,7 +255,7 @@ def test_what_is_told_here_goes_on_to_others_once(here, there):
     assert Outgoing.objects.count() == 1
 
 
-def test_a_no_is_asked_less_often_and_what_is_too_old_is_given_up(here, there):
+def test_refused_message_backs_off_and_old_message_is_given_up(here, there):
     def no(envelope):
         raise Refusal("not_authorized", "no", status=403)
 
@@ -270,7 +270,7 @@ def test_a_no_is_asked_less_often_and_what_is_too_old_is_given_up(here, there):
 
 
 @pytest.mark.parametrize("number", [2**63, 2**64, 10**30, -1, True, "7"])
-def test_numbers_that_no_clock_and_no_cursor_shows_do_no_harm(here, there, number):
+def test_out_of_range_clock_and_cursor_in_a_reply_are_ignored(here, there, number):
     peer, revocation = known(there), revoked_there(there)
     there.answer = lambda envelope: said(there, revocation) | {"Time": number, "Cursor": number}
     assert hello.greet_peer(peer).revocations == 1
@@ -279,7 +279,7 @@ def test_numbers_that_no_clock_and_no_cursor_shows_do_no_harm(here, there, numbe
 
 
 @pytest.mark.parametrize("member", ["Time", "Since"])
-def test_and_are_refused_with_the_name_of_the_member(here, member):
+def test_out_of_range_number_in_a_hello_is_refused_with_the_field_name(here, member):
     assert greeting_from(here, Other(), Record=None, **{member: 2**63 - 1}).get("DID")
     refused = greeting_from(here, Other(), **{member: 2**63})
     assert refused["type"].endswith("invalid_request")
@@ -290,7 +290,7 @@ def giving(other: Other, *tokens: Token) -> Callable[[Envelope], Any]:
     return lambda envelope: said(other) | {"Given": TokenList(tokens).document()}
 
 
-def test_what_the_other_site_has_given_anew_takes_the_place_of_the_old_and_nothing_else_comes_in(here, there):
+def test_renewed_token_from_a_peer_replaces_the_old_one_and_others_are_ignored(here, there):
     own, now_ns = here.node.identity.did, time.time_ns()
     old = there.token(own, "/public", expires_ns=now_ns + 60 * NS)
     add_anchors("dms", provide=(old,))

@@ -33,7 +33,7 @@ LINK = InvitationLink(
 TEXT = LINK.text()
 
 
-def test_a_link_is_read_as_it_was_written_also_when_it_was_broken_into_lines():
+def test_link_round_trips_even_when_broken_across_lines():
     assert InvitationLink.parse(TEXT).text() == TEXT
     assert InvitationLink.parse(f"  {TEXT[:80]}\n{TEXT[80:]} ").text() == TEXT
     assert TEXT.startswith("https://dms.example.org/join/#")
@@ -41,7 +41,7 @@ def test_a_link_is_read_as_it_was_written_also_when_it_was_broken_into_lines():
 
 
 @given(st.integers(0, len(TEXT) - 1), st.characters(codec="ascii"))
-def test_no_letter_can_be_changed(position, letter):
+def test_link_with_any_changed_character_is_refused(position, letter):
     changed = TEXT[:position] + letter + TEXT[position + 1 :]
     try:
         found = InvitationLink.parse(changed)
@@ -52,7 +52,7 @@ def test_no_letter_can_be_changed(position, letter):
 
 
 @given(st.text(max_size=400))
-def test_any_text_is_read_or_refused(text):
+def test_arbitrary_text_is_refused_without_crashing(text):
     for candidate in (
         text,
         f"https://x/join/#{text}",
@@ -65,7 +65,7 @@ def test_any_text_is_read_or_refused(text):
 @given(
     st.recursive(st.none() | st.integers() | st.text(max_size=8), lambda inner: st.lists(inner, max_size=3))
 )
-def test_any_member_of_another_form_is_refused(value):
+def test_link_with_a_malformed_field_is_refused(value):
     packed = TEXT.partition("#")[2]
     document = json.loads(base64.urlsafe_b64decode(packed + "=" * (-len(packed) % 4)))
     for member in document:
@@ -77,7 +77,7 @@ def test_any_member_of_another_form_is_refused(value):
             InvitationLink.parse(text)
 
 
-def test_what_is_always_given_comes_first_and_nothing_twice():
+def test_invitation_paths_start_with_base_capabilities_and_have_no_duplicates():
     assert validate_invitation_paths([]) == BASE_CAPABILITIES
     assert validate_invitation_paths(["/dms/node/resources", "/public/hello", "/public"]) == (
         *BASE_CAPABILITIES,
@@ -109,13 +109,13 @@ def test_what_is_always_given_comes_first_and_nothing_twice():
         "/dms/role/set",
     ],
 )
-def test_no_invitation_gives_power_over_who_may_do_what(path):
+def test_invitation_cannot_grant_capability_administration(path):
     with pytest.raises(Refusal) as refused:
         validate_invitation_paths([path])
     assert refused.value.code == "too_much"
 
 
-def test_every_path_has_words():
+def test_every_site_capability_has_a_description():
     for path in (*BASE_CAPABILITIES, "/dms/node/resources"):
         assert path not in describe_site_capability(path)
     assert "/somewhere" in describe_site_capability("/somewhere")

@@ -92,7 +92,7 @@ def problem(document: dict[str, Any]) -> str:
     return str(document.get("type", "")).rpartition(":")[2]
 
 
-def test_a_guest_becomes_a_member_once_and_may_then_what_was_offered(here):
+def test_guest_joins_once_and_gets_the_offered_capabilities(here):
     guest, link = Other(), invited(here, Can=["/test"], Note="lab")
     assert problem(hello(here, guest)) == "not_authorized"
     first = accepting(here, link, guest)
@@ -110,7 +110,7 @@ def test_a_guest_becomes_a_member_once_and_may_then_what_was_offered(here):
     assert Invitation.objects.get().state == "used"
 
 
-def test_what_is_kept_of_an_invitation_opens_nothing(here):
+def test_stored_invitation_and_audit_entry_hold_no_secret(here):
     link = invited(here)
     secret = link.key.marshal()
     row = Invitation.objects.get()
@@ -119,7 +119,7 @@ def test_what_is_kept_of_an_invitation_opens_nothing(here):
         assert link.text() not in str(entry.__dict__)
 
 
-def test_links_that_are_over_are_refused_with_the_reason(here):
+def test_expired_and_withdrawn_links_are_refused_with_the_reason(here):
     link = invited(here)
     Invitation.objects.update(expires_at=timezone.now())
     assert problem(accepting(here, link, Other())) == "invitation_expired"
@@ -141,7 +141,7 @@ def between(monkeypatch, module, name: str, happens: Callable[[], object]) -> No
     monkeypatch.setattr(module, name, first)
 
 
-def test_of_using_an_invitation_and_taking_it_back_at_once_one_counts(here, monkeypatch):
+def test_only_one_of_concurrent_accept_and_withdraw_succeeds(here, monkeypatch):
     link, late = invited(here), invited(here)
     row = Invitation.objects.get(did=link.holder)
     end = INVITE + "/end"
@@ -157,7 +157,7 @@ def test_of_using_an_invitation_and_taking_it_back_at_once_one_counts(here, monk
     assert Invitation.objects.get(pk=row.pk).ended_at is None
 
 
-def test_an_invitation_counts_as_long_as_its_maker_may_give_what_it_offers(here):
+def test_invitation_is_valid_only_while_its_creator_may_grant_the_offer(here):
     save_role("host", ["/dms/node/peers", "/test"])
     assign_role(here.person.user, "host")
     link = InvitationLink.parse(invoke(here.person, INVITE, Can=["/test"])["Link"])
@@ -170,13 +170,13 @@ def test_an_invitation_counts_as_long_as_its_maker_may_give_what_it_offers(here)
     assert accepting(here, link, Other())["Token"]
 
 
-def test_the_key_of_a_link_opens_nothing_else(here):
+def test_invitation_key_authorizes_no_other_behavior(here):
     link = invited(here, Can=["/test"])
     message = Sender(link.key).message(here.handle, "/test/echo", {"Text": "x"})
     assert problem(content(invocation.receive(message.to_json()))) == "not_authorized"
 
 
-def test_a_guest_that_gives_less_or_is_another_is_refused(here):
+def test_guest_with_an_insufficient_token_or_wrong_identity_is_refused(here):
     link, guest = invited(here, Want=["/dms/node/hardware"]), Other()
     own = here.node.identity.did
     short = guest.token(own, *invitations.BASE_CAPABILITIES)
@@ -194,7 +194,7 @@ def test_a_guest_that_gives_less_or_is_another_is_refused(here):
     assert accepting(here, link, guest)["Token"]
 
 
-def test_nobody_gives_what_they_may_not_do_themselves(here):
+def test_inviter_cannot_offer_capabilities_they_lack(here):
     services.grant_capabilities(here.node.identity, here.person.did, [INVITE], timedelta(days=1))
     with pytest.raises(Refusal) as refused:
         invoke(here.person, INVITE, Can=["/dms/node/onboarding"])
@@ -232,7 +232,7 @@ def welcoming(host: Other, here, **changes):
     return answer
 
 
-def test_joining_writes_every_anchor_on_this_side(here, there):
+def test_joining_stores_all_anchors_on_the_joining_site(here, there):
     there.answer = welcoming(there, here)
     own = here.node.identity.did
     shown = invoke(here.root, JOIN + "/preview", Link=link_of(there).text())
@@ -253,7 +253,7 @@ def test_joining_writes_every_anchor_on_this_side(here, there):
 
 
 @pytest.mark.parametrize("member", ["did", "name", "at", "key", "exp", "until", "can", "want", "sig", "v"])
-def test_a_link_with_any_member_altered_is_refused_before_anybody_is_asked(here, there, member):
+def test_altered_link_is_refused_before_contacting_the_inviter(here, there, member):
     import base64
     import json
 
@@ -279,7 +279,7 @@ def test_a_link_with_any_member_altered_is_refused_before_anybody_is_asked(here,
     assert not there.seen
 
 
-def test_links_that_lead_nowhere_are_refused(here, there):
+def test_expired_own_and_overreaching_links_are_refused(here, there):
     with pytest.raises(Refusal) as refused:
         invoke(here.root, JOIN, Link=link_of(there, expires_ns=time.time_ns() - 1).text())
     assert refused.value.code == "invitation_expired"
@@ -299,7 +299,7 @@ def test_links_that_lead_nowhere_are_refused(here, there):
             invoke(here.root, JOIN, Link=nonsense)
 
 
-def test_who_is_refused_there_has_given_nothing(here, there):
+def test_refused_join_revokes_the_token_it_issued(here, there):
     def no(envelope):
         raise Refusal("invitation_used", "the invitation has been used by another site", status=409)
 
@@ -317,7 +317,7 @@ def test_who_is_refused_there_has_given_nothing(here, there):
     assert TokenRow.objects.filter(subject=there.did).count() == 1
 
 
-def test_a_host_that_gives_less_than_its_link_says_is_not_joined(here, there):
+def test_join_fails_if_the_inviter_grants_less_than_the_link_offers(here, there):
     short = there.token(here.node.identity.did, "/public")
     there.answer = welcoming(there, here, Token=TokenList((short,)).document())
     with pytest.raises(Refusal) as refused:
@@ -326,7 +326,7 @@ def test_a_host_that_gives_less_than_its_link_says_is_not_joined(here, there):
     assert not Peer.objects.exists()
 
 
-def test_the_end_is_at_once(here):
+def test_removing_a_peer_takes_effect_immediately(here):
     guest, link = Other(), invited(here)
     accepting(here, link, guest)
     assert hello(here, guest)["DID"]
@@ -339,7 +339,7 @@ def test_the_end_is_at_once(here):
     assert refused.value.status == 404
 
 
-def test_who_was_ended_does_not_come_back_by_its_old_link(here):
+def test_removed_peer_cannot_rejoin_with_its_old_link(here):
     guest, link = Other(), invited(here)
     accepting(here, link, guest)
     invoke(here.root, END, DID=guest.did)
@@ -349,7 +349,7 @@ def test_who_was_ended_does_not_come_back_by_its_old_link(here):
     assert hello(here, guest)["DID"]
 
 
-def test_what_people_here_have_handed_on_to_it_ends_too(here):
+def test_removing_a_peer_also_revokes_tokens_delegated_by_local_users(here):
     guest = Other()
     accepting(here, invited(here), guest)
     services.grant_capabilities(here.node.identity, here.person.did, ["/test"], timedelta(days=2))
@@ -361,7 +361,7 @@ def test_what_people_here_have_handed_on_to_it_ends_too(here):
     assert problem(content(invocation.receive(message.to_json()))) == "peer_ended"
 
 
-def test_revoking_the_token_of_a_member_is_enough(here):
+def test_revoking_the_membership_token_denies_the_peer(here):
     """Its own signature counts by the require anchor, which is that very token."""
     guest = Other()
     accepting(here, invited(here), guest)
@@ -370,7 +370,7 @@ def test_revoking_the_token_of_a_member_is_enough(here):
     assert problem(hello(here, guest)) == "not_authorized"
 
 
-def test_a_membership_that_is_renewed_goes_on_for_all_who_rest_on_it(here):
+def test_renewed_membership_token_is_sent_to_the_peer(here):
     guest = Other()
     accepting(here, invited(here), guest)
     row = TokenRow.objects.get(subject=guest.did)
@@ -386,7 +386,7 @@ def test_a_membership_that_is_renewed_goes_on_for_all_who_rest_on_it(here):
     assert TokenList.from_document(said["Given"]).tokens == (fresh,)
 
 
-def test_the_key_of_a_link_is_called_by_what_the_link_is_for(here):
+def test_identity_of_an_invitation_key_is_named_after_its_purpose(here):
     for note, name in (("physics", "invitation for physics"), ("", "an invitation")):
         link = invited(here, Note=note)
         assert Identity.objects.get(did=link.holder).name == name

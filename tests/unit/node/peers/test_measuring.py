@@ -43,7 +43,7 @@ def peer() -> Iterator[Peer]:
         yield found
 
 
-def test_the_width_is_measured_by_https_even_where_messages_go_otherwise(
+def test_bandwidth_is_measured_over_https_even_if_messages_use_another_transport(
     peer: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(OUTSIDE.transports, "http", Wide())
@@ -51,7 +51,7 @@ def test_the_width_is_measured_by_https_even_where_messages_go_otherwise(
     assert measure_peer_bandwidth_kbps(peer.did, 1.0) == 1_000.0
 
 
-def test_without_https_it_is_not_known_and_that_is_said(peer: Peer) -> None:
+def test_bandwidth_measurement_without_https_fails_with_a_reason(peer: Peer) -> None:
     with pytest.raises(Unreachable, match="only over HTTPS"):
         measure_peer_bandwidth_kbps(peer.did, 1.0)
     with pytest.raises(Unreachable, match="not known here"):
@@ -85,7 +85,7 @@ def answering() -> Iterator[tuple[str, int]]:
         server.server_close()
 
 
-def test_a_site_with_a_certificate_of_its_own_is_measured(
+def test_site_with_a_self_signed_certificate_can_be_measured(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(OUTSIDE.transports, "https", HttpsTransport())

@@ -25,7 +25,7 @@ PEER = KEY.public.peer_id()
         f"/p2p/{PEER}",
     ],
 )
-def test_what_leads_to_a_peer_is_taken_as_it_is(text):
+def test_valid_peer_multiaddr_is_accepted(text):
     assert multiaddr_check(f" {text}/ ", peer=True) == text
     assert extract_peer_id(text) == PEER
     assert get_transport_name(text) == "libp2p"
@@ -48,13 +48,13 @@ def test_what_leads_to_a_peer_is_taken_as_it_is(text):
         (f"/dns4/a b/tcp/1/p2p/{PEER}", "which is not supported"),
     ],
 )
-def test_what_is_wrong_with_another_is_said(text, why):
+def test_invalid_multiaddr_is_refused_with_a_reason(text, why):
     with pytest.raises(Refusal) as fault:
         multiaddr_check(text, peer=True)
     assert why in fault.value.detail
 
 
-def test_a_record_holds_addresses_of_its_own_site_alone():
+def test_address_record_rejects_multiaddrs_of_other_sites():
     record = AddressRecord.issue(
         KEY, name="x", peers={}, addresses=[f"/ip4/192.0.2.1/tcp/9000/p2p/{PEER}"], now_ns=1
     )

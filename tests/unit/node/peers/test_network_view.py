@@ -32,7 +32,7 @@ def said(what: str) -> Refusal:
     return caught.value
 
 
-def test_where_it_is_turned_off_or_never_ran_that_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disabled_or_never_started_libp2p_host_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DMS_P2P", "off")
     assert "turned off (DMS_P2P)" in said("dht").detail
     monkeypatch.delenv("DMS_P2P")
@@ -40,7 +40,7 @@ def test_where_it_is_turned_off_or_never_ran_that_is_said(monkeypatch: pytest.Mo
     assert "has run here" in said("score").detail
 
 
-def test_one_that_has_just_gone_is_no_fault_of_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_libp2p_host_that_just_stopped_is_not_a_server_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("DMS_P2P", raising=False)
     monkeypatch.setattr(OUTSIDE, "network", Gone())
     NetworkHost.objects.create(pk=NetworkHost.ONE, state=NetworkHost.State.UP, beat_at=timezone.now())
@@ -48,9 +48,7 @@ def test_one_that_has_just_gone_is_no_fault_of_the_server(monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize(("pinged", "told"), [(4.0, 4.0), (None, 90.0)])
-def test_a_round_trip_is_the_pings_of_the_connection_where_there_is_one(
-    pinged: float | None, told: float
-) -> None:
+def test_round_trip_time_prefers_pings_of_the_live_connection(pinged: float | None, told: float) -> None:
     # What a hello takes is mostly the work of both sites.
     live: dict[str, Any] = {"rtt_ms": pinged, "score": 1.0, "topics": [], "relay": ""}
     assert build_peer_entry(Peer(did="did:key:z6Mk", rtt_ms=90.0), live)["rtt_ms"] == told

@@ -43,7 +43,7 @@ def invoke(identity, path, **payload):
     return invocation.invoke(identity=identity, path=path, payload=payload, source="rest").wire()
 
 
-def test_this_site_says_who_and_where_it_is(here):
+def test_self_behavior_returns_the_did_and_addresses_of_this_site(here):
     said = invoke(here.root, SELF)
     assert said["DID"] == {"uri": here.node.identity.did}
     assert said["id"] == here.node.peer_id
@@ -51,7 +51,7 @@ def test_this_site_says_who_and_where_it_is(here):
     assert said["Record"]["peers"] == {here.node.peer_id: here.node.identity.did}
 
 
-def test_known_sites_are_listed_for_who_may_see_them(here, there):
+def test_known_sites_are_listed_only_for_authorized_users(here, there):
     upsert_peer(there.record(), Peer.Via.JOINED)
     (row,) = invoke(here.root, LIST)["Peers"]
     assert (row["did"], row["host"], row["state"], row["known_by"]) == (
@@ -71,7 +71,7 @@ def test_known_sites_are_listed_for_who_may_see_them(here, there):
         invoke(here.person, LIST)
 
 
-def test_rest_says_of_a_site_what_the_pages_say(here):
+def test_rest_and_pages_show_the_same_peer_data(here):
     (peer,) = peers = sites_make(1)
     client = Client(headers={"authorization": f"Bearer {create_api_token(here.root.user, 'test')}"})
     with host_sees(seen_of(peers)):
@@ -83,7 +83,7 @@ def test_rest_says_of_a_site_what_the_pages_say(here):
     assert said["state"] == "alive"
 
 
-def test_the_list_has_pages_and_names_a_relay_of_another_page(here):
+def test_peer_list_is_paginated_and_names_relays_from_other_pages(here):
     peers = sites_make(14)
     with host_sees(seen_of(peers)):
         whole = invoke(here.root, LIST)
@@ -93,7 +93,7 @@ def test_the_list_has_pages_and_names_a_relay_of_another_page(here):
     assert page["Peers"][2]["relay"] == "lab000"
 
 
-def test_ping_says_the_time_or_what_is_wrong(here, there):
+def test_ping_returns_the_round_trip_time_or_an_error(here, there):
     assert invoke(here.root, PING)["Error"] == "host is empty"
     assert invoke(here.root, PING, Host=here.node.identity.did)["Error"] == "cannot ping self"
     assert "no address" in invoke(here.root, PING, Host=there.did)["Error"]
@@ -114,14 +114,14 @@ def test_a_behavior_of_another_site_is_invoked_as_the_node(here, there):
     assert refused.value.members["capability"] == INVOKE
 
 
-def test_nobody_becomes_the_node_by_naming_this_site(here, there):
+def test_invoking_the_own_site_as_a_remote_destination_is_refused(here, there):
     services.grant_capabilities(here.node.identity, here.person.did, [INVOKE], timedelta(days=1))
     with pytest.raises(Refusal) as refused:
         invoke(here.person, INVOKE, Dest=here.node.identity.did, Behavior="/dms/node/onboarding/offboard")
     assert refused.value.code == "own_site"
 
 
-def test_an_envelope_of_somebody_else_is_carried_as_it_is(here, there):
+def test_envelope_signed_by_somebody_else_is_delivered_unchanged(here, there):
     signed = Sender().message(there.actor, "/test/x", {"b": 2})
     answer = invoke(here.root, DELIVER, Dest=ADDRESS, Envelope=signed.to_json().decode())
     assert Envelope.from_document(answer["Reply"]).verify()
@@ -143,7 +143,7 @@ def test_a_broadcast_goes_to_every_known_site(here, there):
     assert reply["problem"]["step"] == "http"
 
 
-def test_a_refusal_there_is_a_refusal_here_with_who_says_it(here, there):
+def test_remote_refusal_is_raised_locally_and_names_the_refusing_site(here, there):
     def no(envelope):
         raise Refusal("not_authorized", "no token for /x", status=403, capability="/x")
 

@@ -82,7 +82,7 @@ def test_a_new_site_is_connected_by_its_address_and_known_afterwards(here, there
         assert invoke(here, CONNECT, Address=name)["Status"] == "CONNECTED"
 
 
-def test_who_connects_by_itself_is_known_once_its_own_hello_is_let_in(here, there, monkeypatch):
+def test_peer_connected_automatically_is_stored_only_after_its_hello_is_accepted(here, there, monkeypatch):
     monkeypatch.setattr(OUTSIDE, "network", None)
     network.greet_connected_peer(there.actor.host)
     assert there.seen[-1].payload()["Record"]["did"]["uri"] == here.node.identity.did
@@ -91,7 +91,7 @@ def test_who_connects_by_itself_is_known_once_its_own_hello_is_let_in(here, ther
     assert Peer.objects.get().did == there.did
 
 
-def test_sites_that_never_answered_are_wanted_last(here):
+def test_sites_that_never_answered_are_dialled_last(here):
     never, seen = (Other() for _ in range(2))
     for other in (never, seen):
         address = f"/ip4/192.0.2.1/tcp/9000/p2p/{other.actor.host}"
@@ -100,7 +100,7 @@ def test_sites_that_never_answered_are_wanted_last(here):
     assert [peer_id for peer_id, _ in network.list_peers_to_connect()] == [seen.actor.host, never.actor.host]
 
 
-def test_all_known_sites_are_told_to_the_host_however_many(here):
+def test_all_known_sites_are_passed_to_the_libp2p_host(here):
     one = known(Other())
     count = NUMBERS.p2p_wanted_max + 1
     addresses = [[f"/ip4/192.0.2.1/tcp/9000/p2p/{number}"] for number in range(count)]
@@ -110,7 +110,7 @@ def test_all_known_sites_are_told_to_the_host_however_many(here):
     assert sorted(told for _, told in network.list_peers_to_connect()) == sorted(map(tuple, addresses))
 
 
-def test_each_failure_to_connect_says_its_step(here, there):
+def test_connection_failure_names_the_failed_step(here, there):
     def failed(address):
         answer = invoke(here, CONNECT, Address=address)
         assert answer["Status"] == "FAILED"
@@ -136,7 +136,7 @@ def test_each_failure_to_connect_says_its_step(here, there):
     assert "no token for /public/hello" in reason
 
 
-def test_the_state_of_the_nodes_is_told_without_secrets(here):
+def test_node_state_is_reported_without_secrets(here):
     entry = invoke(here, STATUS)[here.node.peer_id]
     assert entry["did"] == here.node.identity.did
     assert entry["network"]["p2p"] == {"id": here.node.peer_id, "listen_addr": "http://127.0.0.1:8765"}
@@ -146,7 +146,7 @@ def test_the_state_of_the_nodes_is_told_without_secrets(here):
     assert set(entry["config"]) == {"name", "version", "advertise"}
 
 
-def test_a_hello_that_is_news_is_answered_by_one_of_ours(here, monkeypatch):
+def test_hello_with_new_information_triggers_a_hello_in_return(here, monkeypatch):
     seen, other = wakes(monkeypatch), Other()
     greets_here(here, other)
     (peer,) = Peer.objects.all()
@@ -159,7 +159,7 @@ def test_a_hello_that_is_news_is_answered_by_one_of_ours(here, monkeypatch):
     assert len(seen) == 2
 
 
-def test_what_happens_with_a_site_is_its_history(here, there):
+def test_peer_events_are_recorded_in_its_history(here, there):
     peer = known(there)
     hello.greet_peer(peer)
     for _ in range(2):
@@ -173,7 +173,7 @@ def test_what_happens_with_a_site_is_its_history(here, there):
     assert "http://127.0.0.1:8" in PeerEvent.objects.latest("pk").text
 
 
-def test_a_blocked_site_is_refused_with_words_and_neither_asked_nor_greeted(here, there):
+def test_blocked_site_is_refused_with_the_reason_and_never_contacted(here, there):
     peer = known(there)
     assert "DID" in greets_here(here, there)
     answer = invoke(here, BLOCK, DID="there", Reason="it floods us")
@@ -206,7 +206,7 @@ def test_a_blocked_site_is_refused_with_words_and_neither_asked_nor_greeted(here
     assert nobody.value.status == 404
 
 
-def test_who_is_blocked_takes_no_other_site_along(here, there):
+def test_blocking_a_site_does_not_block_nodes_that_it_falsely_claims(here, there):
     """A site says itself which nodes it has, and may name anybody's."""
     innocent = Other(name="innocent")
     upsert_peer(there.record(peers={innocent.actor.host: innocent.did}), Peer.Via.JOINED)
@@ -216,7 +216,7 @@ def test_who_is_blocked_takes_no_other_site_along(here, there):
     assert "DID" in greets_here(here, innocent)
 
 
-def test_what_could_not_be_delivered_stays_until_somebody_looks_at_it(here, there):
+def test_undelivered_message_is_kept_for_inspection_and_retry(here, there):
     peer = known(there)
     issuer = Other()
     token = issuer.token("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/x")
@@ -240,7 +240,7 @@ def test_what_could_not_be_delivered_stays_until_somebody_looks_at_it(here, ther
     assert gone.value.status == 404
 
 
-def test_nothing_is_sent_again_that_nobody_needs_and_what_is_discarded_is_gone(here, there):
+def test_obsolete_message_cannot_be_resent_and_discarded_one_is_deleted(here, there):
     peer = known(there)
     old = there.token(
         "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/x", expires_ns=time.time_ns() + NS // 2
@@ -258,7 +258,7 @@ def test_nothing_is_sent_again_that_nobody_needs_and_what_is_discarded_is_gone(h
     assert not Outgoing.objects.exists()
 
 
-def test_other_messages_go_one_by_one_after_their_own_behavior(here, there):
+def test_queued_messages_are_sent_one_by_one_to_their_behavior(here, there):
     peer = known(there)
     ends = timezone.now() + timedelta(days=1)
     for n in range(2):
@@ -271,7 +271,7 @@ def test_other_messages_go_one_by_one_after_their_own_behavior(here, there):
     ]
 
 
-def test_of_a_large_network_some_say_hello_to_everybody_each_time(monkeypatch):
+def test_in_a_large_network_only_some_sites_announce_each_round(monkeypatch):
     members: dict[str, dict[str, str]] = {}
     monkeypatch.setattr(host, "fetch_network_members", lambda: members)
     members |= {str(number): {} for number in range(NUMBERS.p2p_gossip_hellos)}

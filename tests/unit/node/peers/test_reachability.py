@@ -186,7 +186,7 @@ def test_invitation_that_other_sites_cannot_use_names_the_connection_first_and_t
     assert warning.index(CONNECT) < warning.index("DMS_TLS=self ./dms up --bind ADDRESS")
 
 
-def test_invitations_of_people_and_worker_nodes_stay_about_addresses():
+def test_user_and_worker_invitations_warn_only_about_addresses():
     (warning,) = list_invitation_warnings(["http://127.0.0.1:8765"])
     assert "DMS_TLS=self ./dms up --bind ADDRESS" in warning and CONNECT not in warning
     assert not list_site_invitation_warnings([REMOTE])

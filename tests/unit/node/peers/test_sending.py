@@ -65,7 +65,7 @@ def known(other: Other) -> Peer:
     return upsert_peer(other.record(), Peer.Via.JOINED)
 
 
-def test_a_known_site_answers_and_is_noted(there):
+def test_answer_from_a_known_site_marks_it_reachable(there):
     peer = known(there)
     for name in (there.did, there.actor.host, "there", str(there.actor), ADDRESS):
         answer = sending.invoke_peer(sending.resolve_peer_destination(name), "/test/x", {"a": 1})
@@ -74,7 +74,7 @@ def test_a_known_site_answers_and_is_noted(there):
     assert (peer.state, peer.used_address, peer.last_error) == ("reachable", ADDRESS, "")
 
 
-def test_who_is_not_known_has_no_address(here):
+def test_unknown_site_fails_at_the_address_step(here):
     stranger = Other()
     with pytest.raises(Unreachable) as missing:
         sending.resolve_peer_destination(stranger.did)
@@ -85,13 +85,13 @@ def test_who_is_not_known_has_no_address(here):
             sending.resolve_peer_destination(nonsense)
 
 
-def test_the_site_itself_is_not_asked_as_its_own_node(here):
+def test_sending_to_the_own_site_is_refused(here):
     with pytest.raises(Refusal) as refused:
         sending.invoke_peer(sending.resolve_peer_destination(here.node.identity.did), "/test/echo", {})
     assert refused.value.code == "own_site"
 
 
-def test_a_no_from_there_says_what_is_missing(there):
+def test_remote_refusal_names_the_missing_capability(there):
     def no(envelope):
         raise Refusal("not_authorized", "no token for /x", status=403, hint="ask", capability="/x")
 
@@ -104,7 +104,7 @@ def test_a_no_from_there_says_what_is_missing(there):
     assert Peer.objects.get().state == "reachable"
 
 
-def test_an_answer_of_somebody_else_is_none(there):
+def test_answer_from_the_wrong_identity_counts_as_unreachable(there):
     peer = known(there)
     there.key = PrivateKey.generate()
     with pytest.raises(Unreachable, match="somebody else answers"):
@@ -112,7 +112,7 @@ def test_an_answer_of_somebody_else_is_none(there):
     assert Peer.objects.get().state == "unreachable"
 
 
-def test_what_was_not_handled_is_sent_again_and_nothing_else(there, only_pauses_take_time):
+def test_only_unhandled_messages_are_resent(there, only_pauses_take_time):
     peer = known(there)
     there.failures = [
         Unreachable("connect", "no connection", again=True),
@@ -130,7 +130,7 @@ def test_what_was_not_handled_is_sent_again_and_nothing_else(there, only_pauses_
     assert 90 < len(there.failures) < 98
 
 
-def test_a_try_cut_short_by_the_end_hides_nothing_of_what_is_wrong(there):
+def test_attempt_cut_short_by_expiry_does_not_hide_the_earlier_error(there):
     there.failures = [
         Unreachable("tls", "another peer answers there", again=True),
         *[Unreachable("connect", "it took more than 0.1 s", again=True)] * 20,
@@ -140,7 +140,7 @@ def test_a_try_cut_short_by_the_end_hides_nothing_of_what_is_wrong(there):
     assert found.value.step == "tls"
 
 
-def test_tries_go_on_until_the_message_expires_with_uneven_pauses(there, only_pauses_take_time):
+def test_retries_use_jittered_backoff_until_the_message_expires(there, only_pauses_take_time):
     there.failures = [Unreachable("connect", "no connection", again=True)] * 4
     assert sending.invoke_peer(
         sending.build_peer_destination(known(there)), "/x", {}, timeout_s=8.0
@@ -176,7 +176,7 @@ def test_the_next_address_is_tried(there):
     assert sending.build_peer_destination(peer).addresses[0] == ADDRESS
 
 
-def test_an_older_record_replaces_no_newer_one(there):
+def test_older_address_record_does_not_replace_a_newer_one(there):
     old, new = there.record(name="old"), there.record(name="new")
     upsert_peer(new, Peer.Via.JOINED)
     upsert_peer(old, Peer.Via.HELLO)
@@ -247,7 +247,7 @@ def test_each_step_that_fails_is_named():
         (b"", "answer", False),
     ],
 )
-def test_what_answers_otherwise_is_no_site(answer, step, again):
+def test_non_dms_http_response_is_reported_as_a_failed_step(answer, step, again):
     served = Served(answer)
     try:
         found = failure(f"http://127.0.0.1:{served.port}")
@@ -256,7 +256,7 @@ def test_what_answers_otherwise_is_no_site(answer, step, again):
     assert (found.step, found.again) == (step, again)
 
 
-def test_plain_bytes_are_no_secure_connection_and_silence_is_no_answer():
+def test_plain_server_fails_at_tls_step_and_silent_server_at_answer_step():
     served = Served(b"hello, this is no TLS", hold_s=0.5)
     try:
         assert failure(f"https://127.0.0.1:{served.port}").step == "tls"
@@ -265,7 +265,7 @@ def test_plain_bytes_are_no_secure_connection_and_silence_is_no_answer():
         served.close()
 
 
-def test_a_certificate_counts_when_its_authority_does(tmp_path, monkeypatch):
+def test_certificate_is_accepted_when_its_authority_is_trusted(tmp_path, monkeypatch):
     served = Served(http("200 OK", b"{}"))
     with tls_proxy(tmp_path) as proxy:
         proxy.upstream = ("127.0.0.1", served.port)
@@ -277,7 +277,7 @@ def test_a_certificate_counts_when_its_authority_does(tmp_path, monkeypatch):
     served.close()
 
 
-def test_an_answer_knows_the_address_from_which_it_came():
+def test_response_records_its_host_and_source_address():
     served = Served(http("200 OK", b"{}"))
     try:
         answer = HttpsTransport().send_envelope(
@@ -288,7 +288,7 @@ def test_an_answer_knows_the_address_from_which_it_came():
     assert (answer.host, answer.source) == ("localhost", "127.0.0.1")
 
 
-def test_only_the_sites_own_signed_answer_shows_where_it_is(there, monkeypatch):
+def test_source_address_is_stored_only_from_the_sites_own_signed_answer(there, monkeypatch):
     peer, signed = known(there), there.send_envelope
     monkeypatch.setattr(
         there,
@@ -307,7 +307,7 @@ def test_only_the_sites_own_signed_answer_shows_where_it_is(there, monkeypatch):
     assert list(Peer.objects.values_list("answered_as", "answered_from")) == [("lab.example", "10.0.0.5")]
 
 
-def test_an_unsigned_no_is_told_as_such():
+def test_unsigned_refusal_is_marked_as_unsigned():
     served = Served(
         http("404 Not Found", b'{"type": "urn:dms:problem:unknown_receiver", "detail": "not me"}')
     )
@@ -335,7 +335,7 @@ def test_another_site_at_the_address_counts_as_unreachable_and_shows_no_identifi
     assert failed.value.again and failed.value.lasting
 
 
-def test_a_certificate_that_the_site_made_itself_counts_by_its_fingerprint(tmp_path):
+def test_self_signed_certificate_is_accepted_by_its_pinned_fingerprint(tmp_path):
     served = Served(http("200 OK", b"{}"))
     with tls_proxy(tmp_path) as proxy:
         proxy.upstream = ("127.0.0.1", served.port)
@@ -373,7 +373,7 @@ def test_a_changed_certificate_counts_with_a_newer_signed_record_only(there):
         AddressRecord.parse(newer.document() | {"tls": "x"}, now_ns=time.time_ns())
 
 
-def test_the_pin_goes_with_the_address_to_the_transport(there, monkeypatch):
+def test_certificate_pin_is_passed_to_the_transport_with_the_address(there, monkeypatch):
     seen: list[str] = []
     carry = there.send_envelope
 
@@ -390,7 +390,7 @@ def test_the_pin_goes_with_the_address_to_the_transport(there, monkeypatch):
     assert seen == ["https://127.0.0.1:7#sha256=" + "1" * 64]
 
 
-def test_what_was_reached_over_a_connection_keeps_an_address_that_can_be_dialled(here, there):
+def test_peer_reached_over_an_open_connection_keeps_a_dialable_address(here, there):
     own = f"/ip4/192.0.2.1/tcp/9000/p2p/{there.actor.host}"
     peer = upsert_peer(there.record(addresses=["https://127.0.0.1:7", own]), Peer.Via.HELLO)
     sending.invoke_peer(sending.Destination(there.actor, (f"/p2p/{there.actor.host}",), peer), "/x", None)
@@ -398,7 +398,7 @@ def test_what_was_reached_over_a_connection_keeps_an_address_that_can_be_dialled
     assert (peer.used_address, peer.way) == (own, "libp2p")
 
 
-def test_the_next_try_begins_elsewhere_than_where_no_answer_came(here, there):
+def test_retry_starts_with_another_address_after_a_timeout(here, there):
     own = f"/ip4/192.0.2.1/tcp/9000/p2p/{there.actor.host}"
     peer = upsert_peer(there.record(addresses=["https://127.0.0.1:7", own]), Peer.Via.HELLO)
     assert (
@@ -434,7 +434,7 @@ def test_a_kept_connection_to_a_vanished_machine_ends_before_the_message_expires
     assert not lost.value.again
 
 
-def test_a_site_that_is_only_slow_gets_all_the_time_of_the_message(kept):
+def test_slow_site_gets_the_full_message_timeout(kept):
     transport, address, _ = kept
     with pytest.raises(Unreachable, match="did not answer within 2 s"):
         transport.send_envelope(b"{}", address, "invoke", 2.0, PATIENCE_S)

@@ -64,7 +64,7 @@ def no(envelope):
     raise Refusal("not_authorized", "no token for /x", status=403)
 
 
-def test_all_are_asked_at_the_same_time_and_no_thread_keeps_a_connection(street):
+def test_sites_are_asked_in_parallel_without_holding_database_connections(street):
     street.gate = threading.Barrier(6)
     asks = [PeerRequest(peer, "/x", {"n": i}) for i, peer in enumerate(street.known())]
     found = dict(ask_many(asks, timeout_s=30.0))
@@ -74,7 +74,7 @@ def test_all_are_asked_at_the_same_time_and_no_thread_keeps_a_connection(street)
     assert {peer.state for peer in Peer.objects.all()} == {"reachable"}
 
 
-def test_answers_come_as_they_arrive_and_each_failure_says_why(street):
+def test_answers_are_yielded_on_arrival_and_failures_have_reasons(street):
     peers = street.known()
     held = threading.Event()
     street.sites[0].answer = lambda envelope: held.wait(30.0) or {}
@@ -101,7 +101,7 @@ def test_answers_come_as_they_arrive_and_each_failure_says_why(street):
     assert Peer.objects.get(pk=peers[3].pk).state == "unreachable"
 
 
-def test_whoever_has_enough_waits_for_no_one(street):
+def test_caller_that_stops_early_does_not_wait_for_remaining_sites(street):
     held = threading.Event()
     street.sites[0].answer = lambda envelope: held.wait(20.0) or {}
     begin = time.monotonic()
@@ -112,7 +112,7 @@ def test_whoever_has_enough_waits_for_no_one(street):
     held.set()
 
 
-def test_what_has_come_while_the_one_before_was_taken_counts_when_the_time_is_over(monkeypatch):
+def test_answer_that_arrived_during_processing_still_counts_after_the_timeout(monkeypatch):
     def over(futures, timeout):
         wait(futures[:2])
         yield futures[0]
@@ -126,7 +126,7 @@ def test_what_has_come_while_the_one_before_was_taken_counts_when_the_time_is_ov
     assert found == {0: "first", 1: "second", 2: None}
 
 
-def test_many_askers_at_once_do_not_mix_their_answers(street):
+def test_concurrent_callers_get_only_their_own_answers(street):
     for site in street.sites:
         site.answer = lambda envelope: envelope.payload()
     peers = street.known()
@@ -143,7 +143,7 @@ def test_many_askers_at_once_do_not_mix_their_answers(street):
         assert all(pool.map(asker, range(8)))
 
 
-def test_a_broadcast_is_at_all_sites_at_once_and_tells_how_it_ended(street):
+def test_broadcast_goes_to_all_sites_in_parallel_and_reports_each_outcome(street):
     peers = street.known()
     street.gate = threading.Barrier(6)
     street.sites[1].answer = no
@@ -157,7 +157,7 @@ def test_a_broadcast_is_at_all_sites_at_once_and_tells_how_it_ended(street):
     assert entries[2]["problem"]["step"] == "answer"
 
 
-def test_a_site_that_answers_all_the_time_is_not_written_each_time(street, django_assert_num_queries):
+def test_repeated_answers_do_not_write_the_peer_row_each_time(street, django_assert_num_queries):
     peer = street.known()[0]
     record_peer_seen(peer, address="http://127.0.0.1:0", rtt_ms=3.0)
     with django_assert_num_queries(0):

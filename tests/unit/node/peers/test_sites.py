@@ -28,14 +28,14 @@ def learned(name: str) -> Peer:
     return upsert_peer(Other(name=name).record(), Peer.Via.JOINED)
 
 
-def test_a_site_is_called_as_it_says_and_by_its_did_where_it_says_nothing(here: House) -> None:
+def test_site_name_is_its_announced_name_or_else_its_did(here: House) -> None:
     lab, nameless = learned("lab"), learned("")
     assert (get_site_name(lab.did), get_site_name(nameless.did)) == ("lab", nameless.did)
     assert (get_site_name("did:key:zNobody"), get_site_name("")) == ("did:key:zNobody", "")
     assert derive_peer_identity_name("did:key:zNobodyKnownHere") == "odyKnownHere"
 
 
-def test_sites_of_one_name_are_told_apart_and_from_this_one(here: House) -> None:
+def test_sites_with_the_same_name_get_a_did_suffix(here: House) -> None:
     own = Node.objects.get().name
     one, other, same = learned("lab"), learned("Lab"), learned(own)
     names = SiteNames()
@@ -47,7 +47,7 @@ def test_sites_of_one_name_are_told_apart_and_from_this_one(here: House) -> None
     )
 
 
-def test_what_a_site_owns_here_is_owned_by_its_name(here: House) -> None:
+def test_identity_of_a_peer_follows_its_site_name(here: House) -> None:
     other = Other(name="lab")
     assert ensure_peer_identity(other.did, derive_peer_identity_name).name == other.did[-12:]
     upsert_peer(other.record(), Peer.Via.HELLO)
@@ -58,7 +58,7 @@ def test_what_a_site_owns_here_is_owned_by_its_name(here: House) -> None:
     assert ensure_peer_identity(known.did, derive_peer_identity_name).name == "chemistry"
 
 
-def test_no_site_renames_a_person_or_a_node(here: House) -> None:
+def test_peer_cannot_rename_a_user_or_node_identity(here: House) -> None:
     other = Other(name="admin")
     Identity.objects.create(did=other.did, kind=Identity.Kind.USER, name="alice")
     upsert_peer(other.record(), Peer.Via.JOINED)

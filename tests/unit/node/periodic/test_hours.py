@@ -25,7 +25,7 @@ SATURDAY = datetime(2027, 3, 27, 12, tzinfo=UTC)  # summer time begins in the ni
         ("sun 10:00-12:00, sun 11:00-13:00", "Sun 08:00 Sun 11:00"),
     ],
 )
-def test_the_first_period_is_the_present_or_the_next_one(text, first):
+def test_first_period_is_the_current_or_next_one(text, first):
     period = WeeklyHours.parse(text, "Europe/Berlin").list_periods(SATURDAY)[0]
     assert f"{period.begin:%a %H:%M} {period.end:%a %H:%M}" == first
 
@@ -39,7 +39,7 @@ def test_the_first_period_is_the_present_or_the_next_one(text, first):
         ("00:00-24:00", "never end"),
     ],
 )
-def test_wrong_hours_are_refused_with_their_fault(text, told):
+def test_invalid_hours_are_refused_with_a_reason(text, told):
     with pytest.raises(Refusal, match=told):
         WeeklyHours.parse(text)
 

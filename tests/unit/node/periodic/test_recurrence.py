@@ -24,7 +24,7 @@ DAY = timedelta(days=1)
         ("@every 1h 30m", "every 1h30m", "Every 1 hour 30 minutes"),
     ],
 )
-def test_a_recurrence_has_one_stored_form_and_words(text, stored, words):
+def test_recurrence_has_a_canonical_text_and_a_description(text, stored, words):
     found = Recurrence.parse(text, "Europe/Berlin")
     assert (found.text, found.words) == (stored, words)
     assert Recurrence.parse(found.text, found.zone) == found
@@ -43,7 +43,7 @@ def test_a_recurrence_has_one_stored_form_and_words(text, stored, words):
         ("@daily", "../etc/passwd", "not a time zone"),
     ],
 )
-def test_a_wrong_recurrence_is_refused_with_its_fault(text, zone, told):
+def test_invalid_recurrence_is_refused_with_a_reason(text, zone, told):
     with pytest.raises(Refusal, match=told):
         Recurrence.parse(text, zone)
 
@@ -60,7 +60,7 @@ FIELDS = st.sampled_from(["*", "0", "2", "1-3", "*/2", "0,5", "L", "5#2", "mon",
 
 
 @given(st.lists(FIELDS, min_size=4, max_size=6).map(" ".join) | st.text(max_size=20))
-def test_any_text_is_refused_or_has_words_and_a_next_time(text):
+def test_any_text_is_refused_or_has_a_description_and_next_due_time(text):
     try:
         found = Recurrence.parse(text, "America/Santiago")
     except Refusal as refusal:
@@ -75,7 +75,7 @@ def test_any_text_is_refused_or_has_words_and_a_next_time(text):
     st.sampled_from([SPRING - DAY / 8, AUTUMN - DAY / 8]),
     st.integers(0, 8 * 3600),
 )
-def test_the_due_times_are_the_same_wherever_one_stops_and_goes_on(text, begin, seconds):
+def test_due_times_do_not_depend_on_where_iteration_is_split(text, begin, seconds):
     found, cut = Recurrence.parse(text, "Europe/Berlin"), begin + timedelta(seconds=seconds)
     before = list(found.iter_due_between(begin, cut))
     assert [*before, *found.iter_due_between(cut, begin + DAY)] == list(

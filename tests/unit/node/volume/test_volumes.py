@@ -26,15 +26,13 @@ charges = st.dictionaries(st.sampled_from("abcd"), st.integers(-100, 1_000), min
 
 
 @given(st.integers(-2_000, 2_000), charges, st.dictionaries(st.sampled_from("abcd"), st.integers(0, 500)))
-def test_what_a_volume_grows_by_is_charged_once(
-    change: int, before: dict[str, int], written: dict[str, int]
-) -> None:
+def test_volume_growth_is_charged_once(change: int, before: dict[str, int], written: dict[str, int]) -> None:
     after = distribute_volume_charges(change, before, written)
     assert sum(after.values()) - sum(before.values()) == change
     assert after.keys() == before.keys()
 
 
-def test_who_reads_beside_a_writer_pays_for_nobody() -> None:
+def test_reader_is_not_charged_for_the_growth_of_a_writer() -> None:
     assert distribute_volume_charges(500, {"reader": 0, "writer": 0}, {"reader": 0, "writer": 700}) == {
         "reader": 0,
         "writer": 500,
@@ -48,7 +46,7 @@ def test_who_reads_beside_a_writer_pays_for_nobody() -> None:
     assert distribute_volume_charges(-600, {"reader": 0, "writer": 500}) == {"reader": -50, "writer": -50}
 
 
-def test_who_deletes_what_it_found_may_write_as_much_again() -> None:
+def test_deleting_existing_data_lets_an_allocation_write_as_much_again() -> None:
     after = distribute_volume_charges(300, distribute_volume_charges(-200, {"one": 0}))
     assert after == {"one": 100}
     assert compute_settled_bytes(1_100, after) == 1_000
@@ -76,7 +74,7 @@ def volume(node: Node, name: str, owner: Identity | None = None) -> Volume:
     )
 
 
-def test_what_a_job_leaves_in_a_volume_stays_in_the_ledger(node: Node) -> None:
+def test_data_left_in_a_volume_by_a_job_stays_in_the_ledger(node: Node) -> None:
     commit(node, "job", 20 * GIB)
     row = volume(node, "data")
     volumes.record_volume_size(row.pk, 0, timezone.now())
@@ -97,7 +95,7 @@ def test_what_a_job_leaves_in_a_volume_stays_in_the_ledger(node: Node) -> None:
     assert "./dms volumes list" in reason.hint
 
 
-def test_what_a_job_finds_is_not_its_writing(node: Node) -> None:
+def test_existing_volume_data_is_not_charged_to_a_job(node: Node) -> None:
     row = volume(node, "data")
     volumes.start_volume_charge(row.pk, "reader")
     # Nobody had measured it before: a folder of an earlier release, or one that was too large.
@@ -108,14 +106,14 @@ def test_what_a_job_finds_is_not_its_writing(node: Node) -> None:
     assert volumes.sum_charges_by_allocation(node) == {"reader": GIB}
 
 
-def test_a_walk_that_began_before_another_one_changes_nothing(node: Node) -> None:
+def test_outdated_volume_measurement_is_ignored(node: Node) -> None:
     row, began = volume(node, "data"), timezone.now()
     volumes.record_volume_size(row.pk, 5 * GIB, timezone.now())
     volumes.record_volume_size(row.pk, GIB, began)
     assert volumes.sum_settled_volume_bytes(node) == 5 * GIB
 
 
-def test_folders_without_a_row_get_one_and_rows_without_a_folder_are_missing(node: Node) -> None:
+def test_unknown_folders_get_a_row_and_rows_without_a_folder_are_marked_missing(node: Node) -> None:
     gone = volume(node, "gone")
     volumes.sync_volume_rows(
         node,

@@ -56,7 +56,7 @@ def test_a_vanished_worker_is_noticed_once_and_its_return_too(node: Node) -> Non
     assert [text[:4] for text in told(node)] == ["lost", "back"]
 
 
-def test_other_sites_are_told_at_once_of_a_machine_that_is_new(
+def test_new_machine_is_announced_to_other_sites_immediately(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Before they know of it nobody there can pin it."""
@@ -71,7 +71,7 @@ def test_other_sites_are_told_at_once_of_a_machine_that_is_new(
     assert woken == [GREET]
 
 
-def test_a_lost_node_is_said_and_offers_nothing(node: Node) -> None:
+def test_lost_node_is_reported_and_offers_no_capacity(node: Node) -> None:
     amount = Resources(100, GIB, GIB)
     assert CapacityChecker(node).list_shortages([amount]) == ()
     seen(node, timezone.now() - LATE)
@@ -80,7 +80,7 @@ def test_a_lost_node_is_said_and_offers_nothing(node: Node) -> None:
     assert find_absence_start(fresh(node)) is not None
 
 
-def test_who_stops_is_offline_and_a_late_sign_of_life_does_not_change_that(node: Node) -> None:
+def test_stopped_node_stays_offline_despite_a_late_heartbeat(node: Node) -> None:
     now = timezone.now()
     mark_node_offline(node, now)
     assert record_heartbeat(node, now) is False
@@ -92,7 +92,7 @@ def test_who_stops_is_offline_and_a_late_sign_of_life_does_not_change_that(node:
     assert compute_node_state(fresh(node), now) == "ready"
 
 
-def test_a_node_does_not_refuse_itself(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_node_passes_its_own_presence_check(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     seen(node, timezone.now() - LATE)
     monkeypatch.setenv("DMS_NODE_ID", str(node.pk))
     assert CapacityChecker(node).list_shortages([Resources(100, GIB, GIB)]) == ()

@@ -66,7 +66,7 @@ def as_holder(host: Call, link: InvitationLink) -> Call:
     return Call(invoker=holder, node=host.node, now=timezone.now())
 
 
-def test_the_link_holds_no_secret_but_its_key_and_gives_one_behavior(host: Call) -> None:
+def test_worker_link_holds_no_site_secret_and_grants_only_redeeming(host: Call) -> None:
     link = invited(host)
     assert "secret" not in link.text()
     assert (link.offers, link.asks) == ((REDEEM,), ())
@@ -74,7 +74,7 @@ def test_the_link_holds_no_secret_but_its_key_and_gives_one_behavior(host: Call)
     assert token.capabilities == (REDEEM,)
 
 
-def test_it_is_good_for_one_machine_and_opens_for_its_key_alone(host: Call) -> None:
+def test_worker_invitation_is_single_use_and_sealed_for_the_redeeming_key(host: Call) -> None:
     link, key = invited(host), rules.generate_exchange_key()
     answer = issue_worker_credentials(as_holder(host, link), rules.format_public_key_hex(key))
     assert rules.unseal_worker_credentials(answer, key, link.holder) == {
@@ -119,7 +119,7 @@ def test_migration_marks_only_the_machine_invitations_of_hosts(host: Call) -> No
     assert {row.note for row in Invitation.objects.filter(admits_host=True)} == {"host", "host two"}
 
 
-def test_it_expires_and_can_be_taken_back(host: Call) -> None:
+def test_expired_or_withdrawn_worker_invitation_is_refused(host: Call) -> None:
     key = rules.format_public_key_hex(rules.generate_exchange_key())
     late, ended = invited(host), invited(host)
     Invitation.objects.filter(did=late.holder).update(expires_at=timezone.now())
@@ -130,7 +130,7 @@ def test_it_expires_and_can_be_taken_back(host: Call) -> None:
         assert refused.value.code == code
 
 
-def test_what_is_taken_back_while_it_is_used_hands_nothing_over(
+def test_invitation_withdrawn_during_redemption_gives_no_credentials(
     host: Call, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     link = invited(host)
@@ -148,7 +148,7 @@ def test_what_is_taken_back_while_it_is_used_hands_nothing_over(
     assert Invitation.objects.get().used_at is None
 
 
-def test_it_counts_only_while_whoever_made_it_is_an_administrator(host: Call) -> None:
+def test_worker_invitation_is_valid_only_while_its_creator_is_an_administrator(host: Call) -> None:
     maker = Identity.objects.create(did="did:key:zMaker", kind=Identity.Kind.USER, name="maker")
     link, key = (
         invited(replace(host, invoker=maker)),
@@ -168,14 +168,14 @@ def test_only_an_administrator_invites_a_machine(host: Call) -> None:
     assert not Invitation.objects.exists()
 
 
-def test_a_name_that_is_taken_is_refused_whichever_site_the_node_is_of(host: Call) -> None:
+def test_worker_name_used_by_a_node_of_any_site_is_refused(host: Call) -> None:
     Node.known.filter(pk=host.node.pk).update(site="did:key:zOther", name="two")
     with pytest.raises(Refusal) as refused:
         invited(host)
     assert refused.value.code == "name_taken"
 
 
-def test_an_invitation_of_a_site_is_none_of_a_machine(host: Call) -> None:
+def test_site_invitation_cannot_be_redeemed_by_a_worker(host: Call) -> None:
     link = invited(host)
     Invitation.objects.filter(did=link.holder).update(offers=["/public"])
     with pytest.raises(Refusal) as refused:
@@ -185,7 +185,9 @@ def test_an_invitation_of_a_site_is_none_of_a_machine(host: Call) -> None:
     assert refused.value.code == "invitation_unknown"
 
 
-def test_a_site_that_cannot_be_shared_says_what_to_set(host: Call, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_inviting_a_worker_on_sqlite_is_refused_with_the_setting_to_change(
+    host: Call, monkeypatch: pytest.MonkeyPatch
+) -> None:
     faults = [("the database is SQLite", "DATABASE_URL=postgresql://..")]
     monkeypatch.setattr(OUTSIDE, "shared", lambda: GIVEN | {"faults": faults})
     with pytest.raises(Refusal) as refused:
@@ -195,7 +197,7 @@ def test_a_site_that_cannot_be_shared_says_what_to_set(host: Call, monkeypatch: 
     assert not Invitation.objects.exists()
 
 
-def test_a_key_that_is_none_is_refused_and_uses_nothing_up(host: Call) -> None:
+def test_invalid_key_is_refused_without_using_up_the_invitation(host: Call) -> None:
     link = invited(host)
     with pytest.raises(Refusal) as refused:
         workers.issue_worker_credentials(as_holder(host, link), "zz")
@@ -203,7 +205,7 @@ def test_a_key_that_is_none_is_refused_and_uses_nothing_up(host: Call) -> None:
     assert Invitation.objects.get(did=link.holder).used_at is None
 
 
-def test_a_site_cannot_join_by_the_link_of_a_machine(host: Call, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_link_cannot_be_used_to_join_a_site(host: Call, monkeypatch: pytest.MonkeyPatch) -> None:
     link = invited(host)
     monkeypatch.setattr(invitations, "get_site_identity", lambda: Identity(did="did:key:zElsewhere"))
     with pytest.raises(Refusal) as refused:
@@ -211,7 +213,7 @@ def test_a_site_cannot_join_by_the_link_of_a_machine(host: Call, monkeypatch: py
     assert "./dms machines worker --join" in refused.value.hint
 
 
-def test_a_service_prints_the_command_of_a_checkout(
+def test_installed_service_suggests_the_site_install_command_for_joining(
     host: Call, settings: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(type(settings.DMS_HOME), "is_service_home", True)

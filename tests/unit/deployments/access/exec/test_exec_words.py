@@ -15,7 +15,7 @@ WORDS = st.lists(st.text(max_size=40), min_size=1, max_size=8)
 
 
 @given(WORDS, st.integers(2, 400))
-def test_a_command_is_one_bounded_line(words: list[str], limit: int) -> None:
+def test_formatted_command_is_one_printable_line_within_the_limit(words: list[str], limit: int) -> None:
     text = format_command_line(words, limit)
     assert len(text) <= limit
     assert text.isprintable()
@@ -24,21 +24,21 @@ def test_a_command_is_one_bounded_line(words: list[str], limit: int) -> None:
 @given(
     st.lists(st.text(st.characters(min_codepoint=32, max_codepoint=126), max_size=20), min_size=1, max_size=5)
 )
-def test_nothing_of_it_is_lost(words: list[str]) -> None:
+def test_formatted_command_splits_back_into_its_arguments(words: list[str]) -> None:
     assert shlex.split(format_command_line(words, 10_000)) == words
 
 
-def test_what_would_hide_something_is_shown() -> None:
+def test_control_characters_in_a_command_are_shown_escaped() -> None:
     assert format_command_line(["sh", "-c", "true\nrm -rf /\x1b[2K"]) == r"sh -c 'true\nrm -rf /\x1b[2K'"
     assert format_command_line([]) == "(shell)"
 
 
-def test_an_end_is_a_sentence() -> None:
+def test_session_end_is_described_with_exit_code_and_duration() -> None:
     assert describe_session_end(0, "", 1.24) == "exit code 0 after 1.2 s"
     assert describe_session_end(None, "site_stopped", 75.4) == "no exit code, site stopped after 75 s"
 
 
-def test_a_terminal_adds_what_line_editing_needs_and_keeps_the_workloads_choice() -> None:
+def test_terminal_adds_default_variables_without_overriding_the_workloads() -> None:
     shell = ExecCommand(tty=True, term="vt100")
     assert build_terminal_variables(shell, [], "m") == {MARK: "m", "TERM": "vt100", "LANG": "C.UTF-8"}
     assert build_terminal_variables(shell, ["LC_ALL"], "m") == {MARK: "m", "TERM": "vt100"}

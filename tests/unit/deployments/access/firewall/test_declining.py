@@ -28,14 +28,14 @@ def declined_to_own(node, tree):
     return [line["check"] for line in found["here"]]
 
 
-def test_a_node_bids_before_its_first_proof_and_after_a_good_one(node):
+def test_node_bids_before_its_first_firewall_check_and_after_a_passed_one(node):
     guest = site("lab")
     assert declined(guest, container()) == []
     record_firewall_verification(node, FirewallVerification(True))
     assert declined(guest, container(egress="none")) == []
 
 
-def test_a_failed_proof_declines_guests_until_the_owner_accepts_it(node):
+def test_failed_firewall_check_declines_guests_until_the_owner_accepts_it(node):
     guest, owner = site("lab"), world.make_owner()
     record_firewall_verification(node, BROKEN)
     assert declined(guest, container()) == ["firewall"]
@@ -46,7 +46,7 @@ def test_a_failed_proof_declines_guests_until_the_owner_accepts_it(node):
     assert declined(guest, container()) == ["firewall"]
 
 
-def test_work_that_needs_no_firewall_is_taken_in_spite_of_a_failed_proof(node):
+def test_work_that_needs_no_firewall_is_accepted_despite_a_failed_check(node):
     guest = site("lab")
     record_firewall_verification(node, BROKEN)
     assert declined(guest, world.ensemble({"one": world.allocation()})) == []
@@ -57,7 +57,7 @@ def test_work_that_needs_no_firewall_is_taken_in_spite_of_a_failed_proof(node):
     assert declined_to_own(node, container()) == ["firewall"]
 
 
-def test_a_proof_that_fails_between_bid_and_commit_refuses_the_commit(node):
+def test_firewall_check_failing_between_bid_and_commit_refuses_the_commit(node):
     guest = site("lab")
     offer = bid(guest, container())
     record_firewall_verification(node, BROKEN)
@@ -65,7 +65,7 @@ def test_a_proof_that_fails_between_bid_and_commit_refuses_the_commit(node):
         commit(guest, container(), offer)
 
 
-def test_no_owner_can_waive_the_wish_of_an_ensemble(node, settings):
+def test_node_owner_cannot_waive_egress_none_of_an_ensemble(node, settings):
     guest = site("lab")
     record_firewall_verification(node, BROKEN)
     set_firewall_waiver(node, accepted=True, by=guest)
@@ -75,20 +75,20 @@ def test_no_owner_can_waive_the_wish_of_an_ensemble(node, settings):
     assert declined_to_own(node, container(egress="none")) == ["firewall"]
 
 
-def test_the_setting_of_the_nodes_own_worker_counts(node, settings):
+def test_firewall_setting_comes_from_the_worker_of_the_node(node, settings):
     settings.FIREWALL = False
     record_firewall_verification(node, BROKEN)
     settings.FIREWALL = True
     assert declined(site("lab"), container()) == []
 
 
-def test_earlier_releases_are_asked_for_an_allowance_that_they_do_not_know():
+def test_egress_none_requests_an_allowance_so_that_older_releases_decline():
     request = RequestedEnsemble.from_ensemble(world.parse_or_refuse(container(egress="none"))[0])
     assert request.nodes[0].document()["Allowances"] == ["egress"]
     assert LATER_FEATURES["egress"] == "0.3.0"
 
 
-def test_an_update_that_closes_the_way_out_replaces_the_instances():
+def test_update_to_egress_none_replaces_the_instances():
     before, after = (
         build_desired_allocations(world.parse_or_refuse(tree)[0])
         for tree in (container(), container(egress="none"))
@@ -96,14 +96,14 @@ def test_an_update_that_closes_the_way_out_replaces_the_instances():
     assert before["web"].hash != after["web"].hash
 
 
-def test_no_way_out_is_refused_in_the_network_of_the_machine():
+def test_egress_none_is_refused_with_host_networking():
     tree = container(egress="none")
     tree["allocations"]["web"]["execution"]["network_mode"] = "host"
     with pytest.raises(Refusal, match="`egress: none` cannot hold"):
         world.parse_or_refuse(tree)
 
 
-def test_the_timeline_tells_each_change_of_the_proof_once(node):
+def test_timeline_records_each_change_of_the_firewall_check_once(node):
     old = FirewallVerification(True, uncovered=("ab" * 32,))
     for proof in (FirewallVerification(True), old, old, BROKEN, BROKEN, FirewallVerification(True)):
         record_firewall_verification(node, proof)

@@ -38,14 +38,14 @@ def own(node, tree):
     return deployment
 
 
-def test_guests_reach_the_internet_and_own_people_everything(node):
+def test_guests_reach_only_the_internet_and_local_users_reach_everything(node):
     theirs, ours = job(site("lab"), container()), own(node, container())
     assert compute_node_egresses(node) == {theirs.pk: Egress(Reach.INTERNET), ours.pk: Egress()}
     theirs.instances.update(status=Allocation.Status.FAILED)
     assert list(compute_node_egresses(node)) == [ours.pk]
 
 
-def test_an_address_that_is_allowed_for_one_site_is_closed_to_the_next(node):
+def test_address_allowed_for_one_site_stays_blocked_for_other_sites(node):
     lab, school = site("lab"), site("school")
     first, second = job(lab, container()), job(school, container())
     update_firewall_rule(node, "guests", allow=["192.168.7.9:3128/tcp"], by=lab)
@@ -56,13 +56,13 @@ def test_an_address_that_is_allowed_for_one_site_is_closed_to_the_next(node):
     assert reach(second, node) == ["nothing"]
 
 
-def test_an_ensemble_without_a_way_out_gets_none_of_the_owners_addresses(node):
+def test_egress_none_also_blocks_addresses_allowed_by_the_owner(node):
     deployment = own(node, container(egress="none"))
     update_firewall_rule(node, "own", reach="internet", allow=["10.1.0.0/16"], by=deployment.owner)
     assert reach(deployment, node) == ["nothing"]
 
 
-def test_acceptance_lifts_the_firewall_only_while_it_fails(node):
+def test_accepted_failure_lifts_the_firewall_only_while_it_fails(node):
     deployment = job(site("lab"), container())
     set_firewall_waiver(node, accepted=True, by=deployment.owner)
     record_firewall_verification(node, FirewallVerification(False, "nft is missing"))
@@ -71,7 +71,7 @@ def test_acceptance_lifts_the_firewall_only_while_it_fails(node):
     assert reach(deployment, node) == ["internet"]
 
 
-def test_a_worker_with_the_firewall_off_is_never_asked_to_guard(node, settings):
+def test_worker_with_the_firewall_off_gets_no_egress_restrictions(node, settings):
     job(site("lab"), container(egress="none"))
     settings.FIREWALL = False
     assert list(compute_node_egresses(node).values()) == [Egress()]
@@ -100,7 +100,7 @@ def test_proxy_credentials_are_for_administrators_and_service_names_bypass_it(no
     assert get_grant().credentials
 
 
-def test_work_that_joins_another_network_has_the_firewall_of_that(node):
+def test_work_that_joins_another_network_inherits_its_egress_rules(node):
     record_firewall_verification(node, FirewallVerification(True))
 
     def joining(other, **root):
@@ -125,7 +125,7 @@ def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node):
 @pytest.mark.parametrize(
     ("bound", "opened"), [("192.168.7.2", ["192.168.7.2:20080/tcp"]), ("192.168.7.1", []), ("127.0.0.1", [])]
 )
-def test_the_address_of_a_port_opens_nothing_but_this_machine(node, bound, opened):
+def test_published_port_address_opens_only_this_machine(node, bound, opened):
     deployment = job(site("lab"), container({"public": f"{bound}:20080", "private": 80}))
     assert reach(deployment, node) == ["internet", *opened]
 
@@ -151,7 +151,7 @@ def test_a_guests_variables_open_only_public_ports_of_sites_that_have_answered(n
     assert reach(deployment, node) == ["internet", *opened]
 
 
-def test_an_answer_that_seems_to_come_from_the_router_opens_nothing(node, tmp_path, monkeypatch):
+def test_answer_from_the_routers_address_opens_nothing(node, tmp_path, monkeypatch):
     lab = site("lab", answered_as="192.168.7.1", answered_from="192.168.7.1")
     deployment = job(lab, container(), DMS_DB_HOST="192.168.7.1", DMS_DB_PORT_80="49152")
     monkeypatch.setattr(addresses, "ROUTES", tmp_path / "route")
@@ -161,7 +161,7 @@ def test_an_answer_that_seems_to_come_from_the_router_opens_nothing(node, tmp_pa
     assert reach(deployment, node) == ["internet"]
 
 
-def test_the_machine_knows_its_addresses_and_names():
+def test_local_interface_addresses_and_host_names_are_resolved():
     assert [is_local_interface_address(IPv4Address(one)) for one in ("127.0.0.1", "192.0.2.1")] == [
         True,
         False,
@@ -180,7 +180,7 @@ def test_the_machine_knows_its_addresses_and_names():
         ("1.2.3.4", 8080, Reach.NOTHING, ("my-db", "5432")),
     ],
 )
-def test_only_the_variables_of_a_closed_port_lead_through_the_private_network(host, port, reach, told):
+def test_only_variables_of_blocked_ports_are_rerouted_through_the_private_network(host, port, reach, told):
     egress = Egress(reach, (FirewallOpening(IPv4Network("192.168.7.30"), 20000),))
     rest = ["DMS_MY_DB_NAME=my-db", "DMS_OLD_HOST=10.0.0.1", "DMS_OLD_PORT_80=80", "PLAIN"]
     given = [f"DMS_MY_DB_HOST={host}", f"DMS_MY_DB_PORT_5432={port}", *rest]

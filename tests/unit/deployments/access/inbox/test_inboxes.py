@@ -75,7 +75,7 @@ def said(sender: Sender, behavior: str, **payload: Any) -> Any:
     return content(answer)
 
 
-def test_an_allocation_is_asked_how_it_is_and_what_it_uses(here: House, orchestrator: Sender) -> None:
+def test_allocation_inbox_reports_health_and_resource_usage(here: House, orchestrator: Sender) -> None:
     assert said(orchestrator, "/dms/actor/healthcheck") == {
         "OK": True,
         "Error": "",
@@ -91,7 +91,7 @@ def test_an_allocation_is_asked_how_it_is_and_what_it_uses(here: House, orchestr
     assert (sample["allocation"], sample["ram_used_bytes"]) == ("here.one", 7)
 
 
-def test_its_check_is_the_ensembles(here: House, orchestrator: Sender) -> None:
+def test_only_the_health_check_of_the_ensemble_can_be_registered(here: House, orchestrator: Sender) -> None:
     known = Allocation.objects.get().spec["healthcheck"]
     assert said(orchestrator, "/dms/actor/healthcheck/register", EnsembleID=ID, HealthCheck=known) == {
         "OK": True
@@ -100,7 +100,9 @@ def test_its_check_is_the_ensembles(here: House, orchestrator: Sender) -> None:
     assert other["type"].endswith("other_healthcheck")
 
 
-def test_it_is_started_restarted_and_stopped(here: House, orchestrator: Sender) -> None:
+def test_allocation_is_started_restarted_and_stopped_through_its_inbox(
+    here: House, orchestrator: Sender
+) -> None:
     assert said(orchestrator, "/dms/allocation/start") == {"OK": True}
     row = Allocation.objects.get()
     assert (row.status, row.stopping) == ("running", False)
@@ -114,19 +116,19 @@ def test_it_is_started_restarted_and_stopped(here: House, orchestrator: Sender) 
     assert (row.stopping, row.restart_why) == (True, "")
 
 
-def test_an_older_round_changes_nothing(here: House, orchestrator: Sender) -> None:
+def test_message_with_a_stale_epoch_is_refused(here: House, orchestrator: Sender) -> None:
     assert said(orchestrator, "/dms/allocation/restart", Epoch=0)["type"].endswith("stale_epoch")
     assert not Allocation.objects.get().stopping
 
 
-def test_nobody_else_reaches_it(here: House, orchestrator: Sender) -> None:
+def test_unauthorized_sender_cannot_message_an_allocation(here: House, orchestrator: Sender) -> None:
     stranger = said(Sender(), "/dms/allocation/restart")
     assert stranger["type"].endswith("not_authorized")
     assert stranger["capability"] == f"/dms/ensemble/{ID}/allocation/restart"
     assert not Allocation.objects.get().stopping
 
 
-def test_what_it_does_not_know_is_said_with_what_it_does(here: House, orchestrator: Sender) -> None:
+def test_unknown_behavior_refusal_lists_the_supported_ones(here: House, orchestrator: Sender) -> None:
     unknown = said(orchestrator, "/dms/node/drain")
     assert unknown["type"].endswith("unknown_behavior")
     assert "/dms/allocation/restart" in unknown["hint"]
@@ -142,7 +144,7 @@ def own(here: House) -> Deployment:
     return deployment
 
 
-def test_a_root_speaks_to_what_the_site_runs_itself(here: House, own: Deployment) -> None:
+def test_root_can_message_allocations_of_local_deployments(here: House, own: Deployment) -> None:
     root = Sender().trusted()
     assert said(root, "/dms/actor/healthcheck") == {"OK": True, "Error": "", "Status": "running"} | {
         "Health": "",

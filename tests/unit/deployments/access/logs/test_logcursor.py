@@ -49,7 +49,9 @@ def again(log: list[LogPiece], cursor: Cursor) -> list[LogPiece]:
 
 @settings(deadline=None, max_examples=examples(300))
 @given(LINES, st.lists(st.integers(1, 6), min_size=1, max_size=40))
-def test_a_log_read_in_parts_is_the_log(drawn: list[tuple[int, int, bytes]], sizes: list[int]) -> None:
+def test_log_read_in_parts_equals_the_whole_log(
+    drawn: list[tuple[int, int, bytes]], sizes: list[int]
+) -> None:
     log, read, text = log_of(drawn), [], ""
     for size in itertools.cycle(sizes):
         cursor = Cursor.parse(text)
@@ -75,7 +77,7 @@ def bucketed(log: list[LogPiece]) -> list[LogPiece]:
 
 @settings(deadline=None, max_examples=examples(200))
 @given(LINES, st.integers(0, 45), st.integers(0, 40), st.integers(1, 5))
-def test_the_last_lines_of_a_live_log_are_read_on_in_the_kept_one(
+def test_tail_of_a_live_log_continues_in_the_stored_log(
     drawn: list[tuple[int, int, bytes]], tail: int, later: int, size: int
 ) -> None:
     whole = log_of(drawn)
@@ -95,7 +97,7 @@ def test_the_last_lines_of_a_live_log_are_read_on_in_the_kept_one(
         )
 
 
-def test_what_was_lost_behind_a_place_is_said() -> None:
+def test_lost_output_after_a_cursor_yields_a_gap_notice() -> None:
     cursor = Cursor(attempt=1)
     cursor.advance((BEGIN_NS, 1, b"gone\n"))
     pieces = UnreadFilter(cursor).drop_seen([(BEGIN_NS + SECOND_NS, 1, b"later\n")])
@@ -103,7 +105,7 @@ def test_what_was_lost_behind_a_place_is_said() -> None:
     assert is_gap_notice(pieces[0][2])
 
 
-def test_a_place_moves_on_so_that_little_is_read_again() -> None:
+def test_cursor_advances_so_that_little_is_reread() -> None:
     cursor = Cursor()
     cursor.switch_attempt(1)
     for index in range(1000):
@@ -113,7 +115,7 @@ def test_a_place_moves_on_so_that_little_is_read_again() -> None:
     assert cursor.since > datetime.fromtimestamp(1_700_000_097, UTC)
 
 
-def test_a_place_is_never_within_a_line_that_was_written_in_parts() -> None:
+def test_cursor_timestamp_never_falls_inside_a_partially_written_line() -> None:
     cursor = Cursor()
     for index in range(30):
         cursor.advance((BEGIN_NS + index * SECOND_NS, 1, b"." if index else b"loading "))
@@ -121,11 +123,11 @@ def test_a_place_is_never_within_a_line_that_was_written_in_parts() -> None:
     assert cursor.seen_out == 8 + 29
 
 
-def test_files_and_places_count_in_the_same_steps() -> None:
+def test_shim_and_cursor_use_the_same_timestamp_interval() -> None:
     assert shim.MARK_NS == MARK_NS
 
 
-def test_another_attempt_begins_at_its_beginning() -> None:
+def test_cursor_restarts_at_the_beginning_of_a_new_attempt() -> None:
     cursor = Cursor()
     cursor.switch_attempt(1)
     cursor.advance((BEGIN_NS, 1, b"x\n"))
@@ -137,13 +139,13 @@ def test_another_attempt_begins_at_its_beginning() -> None:
 
 
 @pytest.mark.parametrize("text", ["1", "a.b", "1.0.0.0.0.0.0.0.0.0.-1", "9" * 30, ".".join(["1"] * 12)])
-def test_what_is_no_place_is_refused(text: str) -> None:
+def test_invalid_cursor_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="not a position"):
         Cursor.parse(text)
 
 
 @given(st.lists(st.tuples(st.integers(0, 2**63), st.sampled_from([0, 1, 2]), st.binary(max_size=50))))
-def test_pieces_travel_as_they_are(pieces: list[LogPiece]) -> None:
+def test_log_pieces_survive_packing_and_unpacking(pieces: list[LogPiece]) -> None:
     assert unpack_log_pieces(pack_log_pieces(pieces), 1 << 20) == pieces
 
 
@@ -151,6 +153,6 @@ def test_pieces_travel_as_they_are(pieces: list[LogPiece]) -> None:
     "text",
     ["", "%%", "aGVsbG8=", pack_log_pieces([(1, 1, b"x" * 2000)]), pack_log_pieces([(1, 1, b"x")])[:8]],
 )
-def test_what_is_broken_or_too_large_is_refused(text: str) -> None:
+def test_corrupt_or_oversized_log_pieces_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match="part of a log"):
         unpack_log_pieces(text, 1000)

@@ -17,13 +17,13 @@ from deployments.lifecycle.allocation.logs import ThreadedChunkStream
 
 
 @given(st.lists(st.binary(min_size=1, max_size=9), max_size=6), st.integers(1, 20))
-def test_text_comes_as_it_is(chunks: list[bytes], size: int) -> None:
+def test_log_text_survives_framing_however_the_stream_is_split(chunks: list[bytes], size: int) -> None:
     stream = b"".join(encode_log_frames(chunks, deque()))
     cut = [stream[start : start + size] for start in range(0, len(stream), size)]
     assert list(decode_log_frames(cut)) == [*((TEXT, chunk) for chunk in chunks), (END, b"")]
 
 
-def test_a_notice_comes_before_what_follows_it_and_a_break_says_why() -> None:
+def test_notices_keep_their_order_and_a_broken_stream_gives_its_reason() -> None:
     told: deque[bytes] = deque()
 
     def log() -> Iterator[bytes]:

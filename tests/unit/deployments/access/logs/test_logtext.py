@@ -24,7 +24,7 @@ def shown(query: LogQuery, *pieces: tuple[int, bytes], **limits: Any) -> bytes:
 
 
 @given(st.lists(st.binary(max_size=9), max_size=8), st.integers(1, 9))
-def test_times_stand_before_each_line_wherever_pieces_are_cut(lines: list[bytes], size: int) -> None:
+def test_timestamps_prefix_each_line_however_chunks_are_split(lines: list[bytes], size: int) -> None:
     data = b"".join(line.replace(b"\n", b"") + b"\n" for line in lines)
     cut = [(1, data[start : start + size]) for start in range(0, len(data), size)]
     wanted = b"".join(STAMP + line + b"\n" for line in data.split(b"\n")[:-1])
@@ -32,7 +32,7 @@ def test_times_stand_before_each_line_wherever_pieces_are_cut(lines: list[bytes]
     assert shown(LogQuery(), *cut) == data
 
 
-def test_a_search_shows_what_is_around_each_match() -> None:
+def test_search_shows_context_lines_around_each_match() -> None:
     data = b"".join(b"line %d\n" % number for number in range(20))
     found = shown(LogQuery(search="line 1", context=1), (1, data))
     assert found.startswith(b"line 0\nline 1\nline 2\n--\nline 9\nline 10\n")
@@ -44,22 +44,22 @@ def test_a_search_shows_what_is_around_each_match() -> None:
     assert shown(LogQuery(search="end"), (1, b"no\nthe e"), (2, b"other\n"), (1, b"nd")) == b"the end\n"
 
 
-def test_a_match_at_the_cut_of_an_endless_line_is_found() -> None:
+def test_match_across_the_split_of_a_very_long_line_is_found() -> None:
     data = b"x" * (LINE_MAX_BYTES - 3) + b"needle" + b"y" * 10
     assert b"needle" in shown(LogQuery(search="needle"), (1, data))
 
 
-def test_a_search_is_bounded_and_says_so() -> None:
+def test_search_limits_matches_and_reports_the_truncation() -> None:
     found = shown(LogQuery(search="a"), (1, b"a\n" * 50), (1, b"a\n"), matches_max=10)
     assert found.count(b"a\n") == 10 and b"... more than 10 lines match" in found
 
 
-def test_a_notice_begins_a_line() -> None:
+def test_notice_starts_on_a_new_line() -> None:
     batch = [(AT, 1, b"half"), build_log_notice("3.0 MB skipped"), (AT, 1, b" rest\n")]
     assert b"".join(render_log([batch], LogQuery())) == b"half\n... 3.0 MB skipped\n rest\n"
 
 
-def test_spans_and_moments() -> None:
+def test_durations_and_timestamps_are_parsed() -> None:
     assert times.parse_span_seconds("1h30m") == 5400
     assert times.parse_span_seconds("7d") == 7 * 86_400
     assert times.parse_span_seconds("250ms") == 0.25

@@ -59,12 +59,12 @@ def probed(monkeypatch):
 
 
 @pytest.mark.parametrize("first", ["port_closed", "no_answer", "unreachable", "node_away"])
-def test_a_port_that_was_out_of_reach_is_asked_again(probed, first):
+def test_unreachable_port_is_probed_again(probed, first):
     _, ports = probed(first, HTTP)
     assert wait_for(ports, what="the button") == [8080]
 
 
-def test_a_server_that_listens_while_it_loads_is_asked_again(probed):
+def test_server_that_listens_while_loading_is_probed_again(probed):
     service, ports = probed(SILENT, HTTP, probe_answer_s=0.2)
     assert wait_for(ports, what="the button") == [8080]
     wait_for(lambda: service.closed >= 2, what="the end of both connections")
@@ -75,13 +75,13 @@ def test_a_service_that_starts_after_the_probe_gave_up_gets_its_button(probed):
     assert wait_for(ports, what="the button") == [8080]
 
 
-def test_another_protocol_is_asked_once(probed):
+def test_non_http_port_is_probed_only_once(probed):
     service, ports = probed(b"220 mail\r\n", HTTP)
     wait_for(lambda: ports() or service.closed, what="its answer")
     assert (ports(), service.answers, service.closed) == ([], [HTTP], 1)
 
 
-def test_another_process_shows_the_result_without_asking(probed):
+def test_other_process_reuses_the_probe_result(probed):
     _, ports = probed(HTTP)
     wait_for(ports, what="the button")
     assert probes.HttpPortProber().list_http_ports([ROW]) == {ROW.pk: [8080]}

@@ -95,7 +95,7 @@ def test_nothing_starts_before_the_links_are_up(nodes: Nodes, machines: Machines
     assert list_advanceable_deployments(nodes[0], timezone.now()) == []
 
 
-def test_the_wait_for_routers_ends_with_a_line_on_the_timeline(nodes: Nodes) -> None:
+def test_waiting_for_routers_times_out_with_a_timeline_event(nodes: Nodes) -> None:
     deployment = submitted(nodes)
     assert deployment_advance(deployment.pk) == states.COMMITTING
     assert list_advanceable_deployments(nodes[0], timezone.now()) == [deployment.pk]
@@ -141,7 +141,7 @@ def test_a_third_machine_that_cannot_route_leaves_the_others_connected(
     assert f"{nodes[0].name} runs an earlier release" in list_placement_warnings(deployment)[0].message
 
 
-def test_a_subnet_that_one_machine_cannot_have_is_replaced(nodes: Nodes, machines: Machines) -> None:
+def test_subnet_that_one_machine_cannot_use_is_replaced(nodes: Nodes, machines: Machines) -> None:
     deployment = submitted(nodes)
     deployment_advance(deployment.pk)
     first = machines.routes[nodes[2].peer_id] = plan().segments[0].subnet
@@ -151,7 +151,7 @@ def test_a_subnet_that_one_machine_cannot_have_is_replaced(nodes: Nodes, machine
 
 
 @pytest.mark.parametrize("fault", ["routes", "problem"])
-def test_a_machine_that_says_it_cannot_join_is_not_waited_for(
+def test_machine_that_reports_it_cannot_join_is_not_waited_for(
     nodes: Nodes, machines: Machines, fault: str
 ) -> None:
     if fault == "routes":
@@ -181,7 +181,7 @@ def test_spreading_later_keeps_the_subnet_and_the_addresses(nodes: Nodes, machin
 
 
 @pytest.mark.parametrize("target", [0, 1], ids=["to a third machine", "to the other one"])
-def test_a_name_follows_its_allocation_and_the_old_address_leads_there(
+def test_dns_name_follows_a_moved_allocation_and_the_old_address_is_forwarded(
     nodes: Nodes, machines: Machines, target: int
 ) -> None:
     deployment = machines.settle(submitted(nodes))
@@ -194,14 +194,14 @@ def test_a_name_follows_its_allocation_and_the_old_address_leads_there(
     assert {row.node for row in Router.objects.all()} == {nodes[1], nodes[target]}
 
 
-def test_the_last_machine_loses_its_router(nodes: Nodes, machines: Machines) -> None:
+def test_router_is_removed_when_only_one_machine_remains(nodes: Nodes, machines: Machines) -> None:
     deployment = machines.settle(submitted(nodes))
     changed(deployment, spread({"web": nodes[1].peer_id}))
     deployment = machines.settle(deployment)
     assert (deployment.has_subnet, Router.objects.count(), Subnet.objects.count()) == (False, 0, 0)
 
 
-def test_no_key_outlasts_the_end_and_a_later_start_has_the_same_addresses(
+def test_keys_are_deleted_at_the_end_and_a_restart_keeps_the_addresses(
     nodes: Nodes, machines: Machines
 ) -> None:
     deployment = machines.settle(submitted(nodes))
@@ -217,7 +217,7 @@ def test_no_key_outlasts_the_end_and_a_later_start_has_the_same_addresses(
 
 
 @pytest.mark.parametrize("relief", ["links", "the orchestrator's patience", "the node's patience"])
-def test_a_start_after_the_end_waits_on_its_node_for_a_time(
+def test_restarted_allocation_waits_a_limited_time_for_the_private_network(
     nodes: Nodes, machines: Machines, relief: str
 ) -> None:
     def waiting() -> set[str]:
@@ -242,9 +242,7 @@ def test_a_start_after_the_end_waits_on_its_node_for_a_time(
     assert waiting() == {""}
 
 
-def test_the_timeline_says_since_when_there_is_no_way_and_when_there_is_one_again(
-    nodes: Nodes, machines: Machines
-) -> None:
+def test_timeline_records_loss_and_recovery_of_a_link(nodes: Nodes, machines: Machines) -> None:
     Node.objects.filter(pk=nodes[0].pk).update(router_engine="")
     deployment = machines.settle(submitted(nodes))
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
@@ -271,7 +269,7 @@ def test_an_update_does_not_wait_for_a_link_that_has_long_been_down(nodes: Nodes
     assert deployment.instances.count() == 4
 
 
-def test_the_orchestrator_relays_for_two_machines_without_a_way(nodes: Nodes, machines: Machines) -> None:
+def test_orchestrator_relays_between_machines_without_a_direct_link(nodes: Nodes, machines: Machines) -> None:
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
     deployment = machines.settle(submitted(nodes))
     assert plan().find_member(nodes[0].peer_id) is None

@@ -92,7 +92,7 @@ def pair(here: House, there: Provider, monkeypatch: pytest.MonkeyPatch) -> Pair:
     return Pair(here, there)
 
 
-def test_a_site_gets_the_plan_with_its_commit_and_starts_when_the_link_is_up(pair: Pair) -> None:
+def test_remote_site_gets_the_plan_with_the_commit_and_starts_when_the_link_is_up(pair: Pair) -> None:
     steps(pair.deployment)
     assert (pair.plans[0].generation, pair.there.told[1]) == (1, "commit")
     assert "allocate" not in pair.there.told
@@ -104,7 +104,7 @@ def test_a_site_gets_the_plan_with_its_commit_and_starts_when_the_link_is_up(pai
 
 @pytest.mark.parametrize("release", [WHOLE])
 @pytest.mark.parametrize("router", ["", "theirs"], ids=["an earlier release", "a token for its messages"])
-def test_a_site_that_cannot_change_a_part_gets_no_plan_and_no_wait(
+def test_site_that_cannot_update_a_job_gets_no_plan_and_is_not_waited_for(
     here: House, there: Provider, router: str
 ) -> None:
     there.router = router
@@ -114,9 +114,7 @@ def test_a_site_that_cannot_change_a_part_gets_no_plan_and_no_wait(
     assert "names do not reach across" in list_placement_warnings(deployment)[0].message
 
 
-def test_a_site_speaks_only_for_its_own_nodes_and_a_broken_report_keeps_its_job(
-    pair: Pair, here: House
-) -> None:
+def test_site_reports_only_for_its_own_nodes_and_a_bad_report_keeps_the_job(pair: Pair, here: House) -> None:
     before = pair.settle().subnet.reports[here.node.peer_id]
     false = Report(member=here.node.peer_id, public_key=key_of("theirs")).model_dump(mode="json")
     network = [false, {"member": pair.there.peer_id, "names": 7}]
@@ -130,7 +128,7 @@ def test_the_overview_names_the_machine_of_another_site(pair: Pair) -> None:
     assert not names.keys() & names.values()
 
 
-def test_a_new_round_trip_is_stored_and_sends_no_plan(pair: Pair, here: House) -> None:
+def test_new_round_trip_time_is_stored_without_sending_a_new_plan(pair: Pair, here: House) -> None:
     pair.settle()
     link = Link(to=here.node.peer_id, way=Way.DIRECT)
     for round_trip_ms in (1.0, 2.0):
@@ -143,7 +141,7 @@ def test_a_new_round_trip_is_stored_and_sends_no_plan(pair: Pair, here: House) -
     assert Part.objects.get().generation == generation
 
 
-def test_a_plan_that_a_silent_site_has_missed_does_not_put_its_loss_off(pair: Pair, here: House) -> None:
+def test_undelivered_plan_does_not_delay_marking_a_silent_site_lost(pair: Pair, here: House) -> None:
     pair.settle()
     pair.machines.cut.add(frozenset((here.node.peer_id, pair.there.peer_id)))
     pair.machines.turn(pair.deployment)
@@ -186,7 +184,7 @@ def test_a_provider_gives_the_plan_to_its_node_and_reports_for_it_until_the_end(
     assert not Router.objects.exists() and "Network" not in respond_with_job_report(ID, timezone.now()).wire()
 
 
-def test_a_part_without_a_plan_ends_the_membership(site: Orchestrator) -> None:
+def test_job_update_without_a_plan_removes_the_router(site: Orchestrator) -> None:
     site.hold("one", network=plan_with(site))
     site.send()
     assert not Router.objects.exists()
@@ -209,7 +207,7 @@ def test_a_part_without_a_plan_ends_the_membership(site: Orchestrator) -> None:
         ({"members": [{"id": "x"}, {"id": "x"}]}, "the same id"),
     ],
 )
-def test_a_provider_keeps_its_plan_and_says_what_is_wrong_with_the_next(
+def test_provider_keeps_its_plan_and_reports_why_the_next_one_is_invalid(
     site: Orchestrator, changes: dict[str, Any], said: str
 ) -> None:
     site.hold("one", network=plan_with(site))

@@ -49,7 +49,7 @@ def owners(plan: NetworkPlan) -> dict[IPv4Address, str]:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_every_plan_is_valid_and_final_and_takes_no_address_that_is_in_use(seed: int) -> None:
+def test_every_plan_is_valid_stable_and_assigns_no_address_in_use(seed: int) -> None:
     random, machines, names = Random(seed), Machines(), "abcdefgh"
     plan, memory, reports, now = None, PlannerState(), {}, NOW
     places = {name: random.choice("XYZ") for name in names}
@@ -116,13 +116,13 @@ def test_a_named_network_keeps_its_subnet_its_gateway_and_its_fixed_addresses() 
     assert find_network_plan_error(plan, {network.key: network}) == ""
 
 
-def test_a_machine_without_an_address_in_a_full_subnet_is_a_trouble() -> None:
+def test_full_subnet_is_reported_as_a_problem_for_machines_without_an_address() -> None:
     network = Network("tiny", subnet="172.28.0.0/30")
     parties = [NetworkParty(id=key, name=key, needs={network.key: SegmentNeed(network, 1)}) for key in "AB"]
     assert list_member_problems(parties, {}, first_plan(*parties)).keys() == {"A", "B"}
 
 
-def test_a_large_share_leaves_room_and_too_many_copies_are_a_trouble() -> None:
+def test_large_address_share_leaves_room_and_too_many_replicas_are_reported() -> None:
     def copies(key: str, count: int) -> NetworkParty:
         return party(key, *(f"{key}{number}" for number in range(count)))
 
@@ -142,7 +142,7 @@ def test_a_client_has_one_address_and_keeps_it() -> None:
     assert list(owners(later).values()).count("client:1") == 1
 
 
-def test_endpoints_are_those_that_a_member_names_and_then_those_that_others_see() -> None:
+def test_endpoints_list_self_reported_ones_before_observed_ones() -> None:
     wish, machines = DesiredNetwork(parties=[party("A", "a"), party("B", "b")], pool=POOL), Machines()
     machines.odd["A"] = {"endpoints": (Endpoint(host="127.0.0.1", port=53), endpoint_of("A"))}
     plan = first_plan(*wish.parties)
@@ -153,7 +153,7 @@ def test_endpoints_are_those_that_a_member_names_and_then_those_that_others_see(
     assert plan.find_member("A").endpoints == (endpoint_of("A"), endpoint_of("A", 50_000))
 
 
-def test_copies_on_two_machines_share_their_name() -> None:
+def test_replicas_on_two_machines_share_their_dns_name() -> None:
     wish = DesiredNetwork(parties=[party("A", "web"), party("B", "web")], pool=POOL)
     plan = first_plan(*wish.parties)
     reports = {key: Machines().report(plan, key, ["web"]) for key in "AB"}
