@@ -25,12 +25,13 @@ from tests.support.endpoint_guard import no_endpoint_outside_homes
 from tests.support.examples import examples, tries_all
 from tests.support.home import HOME, on_postgresql
 from tests.support.site import INTERRUPTED
+from tests.support.template_variables import undefined_template_variables
 from tests.support.testbed import SHARED, shared_testbed, testbed
 
 if TYPE_CHECKING:
     from docker import DockerClient
 
-__all__ = ["no_endpoint_outside_homes", "shared_testbed", "testbed"]
+__all__ = ["no_endpoint_outside_homes", "shared_testbed", "testbed", "undefined_template_variables"]
 
 # Pages, commands and routes read and write through what the other rooms test. These build queries of their own.
 OWN_QUERIES = frozenset(
