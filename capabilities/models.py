@@ -138,7 +138,7 @@ class Context(Recorded):
 class Token(Recorded):
     """A token issued on this site: by the site itself, by one of its users, or by the key of another context."""
 
-    not_recorded = ("nonce", "document", "former_of", "warned_at")
+    not_recorded = ("nonce", "document", "former_holding", "warned_at")
 
     owner = models.ForeignKey(Identity, on_delete=models.CASCADE, related_name="tokens")
     issuer = models.CharField(max_length=160)
@@ -157,13 +157,14 @@ class Token(Recorded):
         related_name="children",
         help_text="The token issued here that it rests on.",
     )
-    former_of = models.ForeignKey(
+    former_holding = models.ForeignKey(
         RoleHolding,
         null=True,
         blank=True,
         editable=False,
         on_delete=models.SET_NULL,
-        related_name="former",
+        related_name="former_tokens",
+        db_column="former_of_id",
         help_text="Whose role it was for until another token replaced it.",
     )
     context = models.CharField(

@@ -215,7 +215,7 @@ def revoke_issued_tokens(rows: Iterable[Token]) -> list[tokens.Token]:
         for row in rows:
             revocations.append(_record_revocation(row))
             former = Token.objects.filter(
-                former_of__token=row, revoked_at=None, expires_at__gt=timezone.now()
+                former_holding__token=row, revoked_at=None, expires_at__gt=timezone.now()
             )
             for former_token in former:
                 _record_revocation(former_token)

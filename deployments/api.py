@@ -54,7 +54,7 @@ from node.capability.rules.money import TotalDocument
 from node.machine.api import AllocationId
 from node.machine.rules.gpus import GpuDocument
 from node.pages.lists import ExportMixin, build_paginated_response, paginated_action
-from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 from node.pages.rest_fields import NAME_LOOKUP, STATE_HELP
 from node.pages.rules.states import get_state_label
 from node.pages.shapes import schema_from_return_type
@@ -346,7 +346,7 @@ class EventSerializer(serializers.ModelSerializer[DeploymentEvent]):
         fields = ("id", "at", "deployment_id", "allocation_id", "actor", "kind", "text", "data")
 
 
-class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
+class DeploymentViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Deployment]):
     """Deployments: ensembles that were submitted, by you or by those who share them with you."""
 
     capability: ClassVar = {

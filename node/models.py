@@ -63,6 +63,11 @@ class Node(Recorded):
         "lost_at",
         "left_at",
     )
+    recorded_as = {
+        "observed_location": "observed",
+        "drain_moves_services": "vacating",
+        "drain_deadline": "vacate_by",
+    }
 
     # Registered once, when the node's key is made.
     id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
@@ -119,8 +124,12 @@ class Node(Recorded):
 
     # Set by the operator.
     location = models.JSONField(default=dict, blank=True, help_text="continent, country, city.")
-    observed = models.JSONField(
-        default=dict, blank=True, editable=False, help_text="Where its public address says that it is."
+    observed_location = models.JSONField(
+        db_column="observed",
+        default=dict,
+        blank=True,
+        editable=False,
+        help_text="Where its public address says that it is.",
     )
     price = models.JSONField(
         default=dict, blank=True, help_text="For an hour: amount as a decimal in text, currency."
@@ -144,9 +153,15 @@ class Node(Recorded):
         null=True, blank=True, editable=False, help_text="Nothing has run here any more since then."
     )
     drain_reason = models.CharField(max_length=200, blank=True, editable=False)
-    vacating = models.BooleanField(default=False, editable=False, help_text="Its drain moves services away.")
-    vacate_by = models.DateTimeField(
-        null=True, blank=True, editable=False, help_text="Its drain stops what has not left by then."
+    drain_moves_services = models.BooleanField(
+        db_column="vacating", default=False, editable=False, help_text="Its drain moves services away."
+    )
+    drain_deadline = models.DateTimeField(
+        db_column="vacate_by",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Its drain stops what has not left by then.",
     )
 
     objects = OwnNodes()  # type: ignore[misc, assignment]
@@ -278,20 +293,22 @@ class Reservation(models.Model):
 class PortReservation(models.Model):
     """A port of a node that is reserved for one allocation.
 
-    Only one allocation holds a port at a time. Rows with `heir` set are successors that wait for its release.
+    Only one allocation holds a port at a time. Rows with `is_waiting` set are successors that wait for its release.
     """
 
     node = models.ForeignKey(Node, on_delete=models.PROTECT, related_name="ports")
     port = models.PositiveIntegerField()
     allocation_id = models.CharField(max_length=255, db_index=True)
-    heir = models.BooleanField(default=False, help_text="It gets the port when a predecessor releases it.")
+    is_waiting = models.BooleanField(
+        db_column="heir", default=False, help_text="It gets the port when a predecessor releases it."
+    )
     created_at = models.DateTimeField(default=timezone.now, editable=False)
 
     class Meta:
         verbose_name_plural = "ports"
         constraints = [
             models.UniqueConstraint(
-                fields=["node", "port"], condition=models.Q(heir=False), name="port_held_once"
+                fields=["node", "port"], condition=models.Q(is_waiting=False), name="port_held_once"
             ),
             models.CheckConstraint(
                 condition=models.Q(port__gte=1) & models.Q(port__lte=65_535), name="port_is_a_port"

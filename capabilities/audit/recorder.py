@@ -91,7 +91,7 @@ class ChangeRecorder:
         for position, (model, key, row, sides) in enumerate(rows):
             entry = {"object": model._meta.model_name, "key": key}
             entry |= self._describe_row(model, key, row, sides) | {
-                side: _serialize_state(sides[side]) for side in SIDES
+                side: _serialize_state(model, sides[side]) for side in SIDES
             }
             size += len(json.dumps(entry))
             if size > NUMBERS.audit_changes_max_bytes or len(entries) >= NUMBERS.audit_changes_max_rows:
@@ -211,6 +211,8 @@ class Recorded(models.Model):
 
     # Fields that are not recorded, because they are long, or change without a person's decision.
     not_recorded: ClassVar[tuple[str, ...]] = ()
+    # The released name that audit entries use for an attribute that was renamed since.
+    recorded_as: ClassVar[dict[str, str]] = {}
 
     objects = RecordedRows.as_manager()
 
@@ -287,8 +289,10 @@ def _diff_change(change: RowChange) -> Sides | None:
     }
 
 
-def _serialize_state(state: State | None) -> dict[str, Any] | None:
+def _serialize_state(model: type[models.Model], state: State | None) -> dict[str, Any] | None:
     if state is None:
         return None
+    released_names = getattr(model, "recorded_as", {})
+    state = {released_names.get(name, name): value for name, value in state.items()}
     document: dict[str, Any] = json.loads(json.dumps(redact_secrets(state), cls=DjangoJSONEncoder))
     return document

@@ -60,7 +60,7 @@ def is_bid_timeout(reason: str) -> bool:
     return reason.startswith((BID_LATE, BID_NOT_REQUESTED))
 
 
-# Allocation.desired_why
+# Allocation.desired_reason
 
 STOPPED_FOR_SLEEP: Final = "the deployment sleeps"
 STOPPED_FOR_SHUTDOWN: Final = "the deployment is shut down"

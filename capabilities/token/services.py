@@ -94,7 +94,7 @@ def list_expiring_grants(now: datetime) -> list[Token]:
     rows = Token.objects.filter(
         action="delegate",
         revoked_at=None,
-        former_of=None,
+        former_holding=None,
         expires_at__gt=now,
         expires_at__lte=now + WARN_BEFORE,
     )
@@ -124,7 +124,7 @@ def renew_grant(row: Token, by: Identity | None = None, key: Signer | None = Non
             status=409,
             hint=f"grant a new one: {DMS} people cap grant",
         )
-    if row.former_of_id is not None or RoleHolding.objects.filter(token=row).exists():
+    if row.former_holding_id is not None or RoleHolding.objects.filter(token=row).exists():
         raise Refusal(
             "not_renewable",
             f"the token {row.pk} belongs to a role, and is renewed together with it",

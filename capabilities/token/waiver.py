@@ -35,7 +35,9 @@ def waive_own_token(identity: Identity, number: int, key: str) -> tuple[tokens.T
     rows = selectors.select_token_by_key(key) if key else Token.objects.filter(pk=number)
     row = rows.filter(subject=identity.did, revoked_at=None).first()
     if row is not None:
-        former = Token.objects.filter(former_of__token=row, revoked_at=None, expires_at__gt=timezone.now())
+        former = Token.objects.filter(
+            former_holding__token=row, revoked_at=None, expires_at__gt=timezone.now()
+        )
         signed = [tokens.Token.parse(token_row.document) for token_row in (row, *former)]
         return waive_tokens(signed, load_identity_signer(identity))
     node = selectors.get_site_identity()

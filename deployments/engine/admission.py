@@ -163,7 +163,7 @@ def continue_job(deployment: Deployment, message: PartHeader, now: datetime) -> 
 
 def require_lenders_retired(rows: Sequence[Allocation]) -> None:
     """Raise Refusal if instances would run on capacity borrowed from instances that are not retired yet."""
-    lenders = list_lender_allocation_ids([row.pk for row in rows if row.in_way])
+    lenders = list_lender_allocation_ids([row.pk for row in rows if row.blocked_by])
     if lender := Allocation.objects.filter(pk__in=lenders).exclude(desired=Desired.RETIRE).first():
         detail = f"{lender.instance_name} still holds the capacity of an instance that is to run"
         raise Refusal("room_borrowed", detail, status=409, hint="retire it first")

@@ -304,7 +304,9 @@ def _was_stopped_before_pause(deployment: Deployment, row: Allocation) -> bool:
     """Return whether an instance was stopped individually, and so stays stopped when its deployment resumes."""
     if row.desired != Desired.STOP:
         return False
-    return not was_stopped_by_pause(row.desired_why, sleeping=deployment.sleeping, failure=deployment.failure)
+    return not was_stopped_by_pause(
+        row.desired_reason, sleeping=deployment.sleeping, failure=deployment.failure
+    )
 
 
 def _stop_and_exclude_failed_tasks(rows: Sequence[Allocation]) -> list[Allocation]:
@@ -325,7 +327,7 @@ def _stop_and_exclude_failed_tasks(rows: Sequence[Allocation]) -> list[Allocatio
             break
         failed = {name: key for name, key in failed.items() if name not in needed}
     Allocation.objects.filter(pk__in=failed.values()).update(
-        desired=Desired.STOP, desired_why="it had failed before the pause"
+        desired=Desired.STOP, desired_reason="it had failed before the pause"
     )
     return waking
 

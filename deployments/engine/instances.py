@@ -140,7 +140,7 @@ def resume_ended(deployment: Deployment, rows: QuerySet[Allocation], now: dateti
             )
         else:
             row.early_ends = 0
-            schedule_next_attempt(row, row.desired_why, now, pause_s=0.0, scope=None)
+            schedule_next_attempt(row, row.desired_reason, now, pause_s=0.0, scope=None)
 
 
 def resume_paused(deployment: Deployment, rows: QuerySet[Allocation], now: datetime) -> None:
@@ -164,7 +164,7 @@ def request_next_attempt(deployment: Deployment, row: Allocation, reason: str, n
     if row.interruption or row.checkpoint_due:
         rows.update(interruption=None, **NOT_DUE)
     if row.status in ALLOCATION_TERMINAL or row.node.site:
-        rows.update(desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_why=reason[:120])
+        rows.update(desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_reason=reason[:120])
         if row.status not in ALLOCATION_TERMINAL:
             push_desired_to_parts(deployment, {row.node.site}, Desired.RUN, now, rows)
         return

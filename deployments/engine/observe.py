@@ -65,8 +65,8 @@ MACHINE_COLUMNS: Final = (
     "node__site",
     "node__lost_at",
     "node__left_at",
-    "node__vacating",
-    "node__vacate_by",
+    "node__drain_moves_services",
+    "node__drain_deadline",
     "node__draining_at",
     f"node__preferences__{GUEST_HOURS}",
 )
@@ -74,7 +74,8 @@ COLUMNS: Final = (
     "id", "name", "ensemble_node", "node_id", "version_id", "round", "level", "awaited_to_end", "current", "spare",
     "desired", "desired_attempt", "leased", "generation", "status", "attempt", "execution_id", "prepared_at",
     "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code", "started_at", "up_at",
-    "in_way", "gap", "must_leave", "evicted", "desired_why", "contract__ends_at", "contract__leave_at", "deployment_id",
+    "blocked_by", "blocked_reason", "leave_reason", "evicted", "desired_reason",
+    "contract__ends_at", "contract__leave_at", "deployment_id",
     "interruption", "checkpoint", "checkpoint_due", "checkpoint_problem", "resume", "results_since", "owner__kind",
 )  # fmt: skip
 
@@ -221,14 +222,14 @@ def _build_instances(
             fenced=wanted is not None and wanted.fenced,
             current=row.current,
             spare=row.spare,
-            in_way=tuple(row.in_way),
-            gap=row.gap,
-            notice=row.must_leave,
+            blocked_by=tuple(row.blocked_by),
+            blocked_reason=row.blocked_reason,
+            notice=row.leave_reason,
             uncovered=row.contract__ends_at is not None and row.contract__ends_at <= now,
             # An instance cannot outlive its contract, so it must be free to move before that ends.
             bound_to_machine=wanted is not None and wanted.bound_to_machine and not contract_ends,
             evicted=bool(row.evicted),
-            pause_reason=row.desired_why if row.evicted else "",
+            pause_reason=row.desired_reason if row.evicted else "",
             interruption=row.interruption and Interruption(row.interruption),
             resume=row.resume and Resume(row.resume),
             results_since=row.results_since or 0,
@@ -256,7 +257,7 @@ def _build_instances(
 
 
 def _build_machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: datetime) -> MachineFacts:
-    name, site, lost_at, left_at, vacating, vacate_by, draining_at, hours = columns
+    name, site, lost_at, left_at, drain_moves_services, drain_deadline, draining_at, hours = columns
     if site:
         return MachineFacts(id=key, name=name, site=site, offline_since=lost_at)
     if lost_at or left_at:
@@ -266,7 +267,7 @@ def _build_machine(deployment: Deployment, key: UUID, columns: Sequence[Any], no
     node = Node.objects.get(pk=key) if left_at else None
     # The leader never counts as offline, because it stops its own instances when it starts.
     offline = left_at is not None and key != get_leader_node().pk
-    drain_expired = vacate_by is not None and vacate_by <= now
+    drain_expired = drain_deadline is not None and drain_deadline <= now
     outside_guest_hours = bool(hours) and not is_within_hours(hours, now)
     return MachineFacts(
         id=key,
@@ -276,7 +277,7 @@ def _build_machine(deployment: Deployment, key: UUID, columns: Sequence[Any], no
         offline_since=left_at if offline else lost_at,
         given_up=node is not None and is_node_gone(node, now),
         removed=node is not None and node.removed_at is not None,
-        moves_services=vacating and vacate_by is None,
+        moves_services=drain_moves_services and drain_deadline is None,
         draining=draining_at is not None,
         reclaimed=drain_expired or (outside_guest_hours and is_guest(hours, deployment.owner.did)),
     )

@@ -63,8 +63,10 @@ class Instance:
     fenced: bool = False  # a node of this site ends it when it is cut off
     current: bool = True  # the allocation's id refers to this instance
     spare: bool = False  # it belongs to a standby that has not been activated
-    in_way: tuple[str, ...] = ()  # the outdated instances of these allocations have to end before it starts
-    gap: str = ""  # why they have to end first
+    blocked_by: tuple[
+        str, ...
+    ] = ()  # the outdated instances of these allocations have to end before it starts
+    blocked_reason: str = ""  # why they have to end first
     notice: str = ""  # why it has to leave its machine soon
     uncovered: bool = False  # the contract under which it was placed has ended
     bound_to_machine: bool = False  # it waits for its machine, which has the files of kept containers

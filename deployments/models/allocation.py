@@ -67,15 +67,15 @@ class Allocation(Recorded):
         "tariff",
         "image",
         "image_check",
-        "notices",
-        "open_before",
-        "lasts_s",
+        "timeline_lines",
+        "predecessor_ports",
+        "max_duration_s",
         "detail",
         "progress",
         "health_detail",
         "health_failures",
         "health_checked_at",
-        "notes",
+        "warnings",
         "version",
         "generation",
         "checkpoint",
@@ -84,6 +84,12 @@ class Allocation(Recorded):
         "results_since",
         "end_reported_at",
     )
+    recorded_as = {
+        "blocked_by": "in_way",
+        "blocked_reason": "gap",
+        "leave_reason": "must_leave",
+        "desired_reason": "desired_why",
+    }
 
     Status: TypeAlias = states.AllocationStatus
 
@@ -106,15 +112,18 @@ class Allocation(Recorded):
     replaces = models.ForeignKey("self", null=True, blank=True, on_delete=models.DO_NOTHING, related_name="+")
     current = models.BooleanField(default=True, help_text="The id of the allocation means this instance.")
     spare = models.BooleanField(default=False, help_text="It belongs to a standby that has not taken over.")
-    in_way = models.JSONField(
+    blocked_by = models.JSONField(
+        db_column="in_way",
         default=list,
         blank=True,
         help_text="The allocations whose outdated instances have to end before it starts, as its node has found.",
     )
-    must_leave = models.CharField(
-        max_length=160, blank=True, help_text="Why it has to leave its machine soon."
+    leave_reason = models.CharField(
+        db_column="must_leave", max_length=160, blank=True, help_text="Why it has to leave its machine soon."
     )
-    gap = models.CharField(max_length=120, blank=True, help_text="Why those have to end first.")
+    blocked_reason = models.CharField(
+        db_column="gap", max_length=120, blank=True, help_text="Why those have to end first."
+    )
     owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="allocations")
     node = models.ForeignKey(
         Node, on_delete=models.PROTECT, related_name="allocations", help_text="Provider."
@@ -153,8 +162,11 @@ class Allocation(Recorded):
     image_check = models.JSONField(
         null=True, blank=True, help_text="The health check that the image of its attempt brings."
     )
-    lasts_s = models.FloatField(
-        null=True, blank=True, help_text="The longest time that it holds its resources; empty: not known."
+    max_duration_s = models.FloatField(
+        db_column="lasts_s",
+        null=True,
+        blank=True,
+        help_text="The longest time that it holds its resources; empty: not known.",
     )
     level = models.PositiveIntegerField(default=0, help_text="Depth in depends_on; lower levels start first.")
     awaited_to_end = models.BooleanField(
@@ -169,7 +181,8 @@ class Allocation(Recorded):
         blank=True,
         help_text="TCP ports inside that the image or the ensemble names, separated by spaces.",
     )
-    open_before = models.JSONField(
+    predecessor_ports = models.JSONField(
+        db_column="open_before",
         null=True,
         blank=True,
         editable=False,
@@ -185,8 +198,8 @@ class Allocation(Recorded):
     desired_attempt = models.PositiveIntegerField(
         default=0, help_text="Above `attempt`: it is to start again."
     )
-    desired_why = models.CharField(
-        max_length=120, blank=True, help_text="Why it is to stop or to start again."
+    desired_reason = models.CharField(
+        db_column="desired_why", max_length=120, blank=True, help_text="Why it is to stop or to start again."
     )
     # These may be null, so that SQLite adds them without copying the table.
     evicted = models.BooleanField(
@@ -248,11 +261,13 @@ class Allocation(Recorded):
     health_detail = models.TextField(blank=True, help_text="The last answer: GET /health -> 503 after 12 ms")
     health_failures = models.PositiveIntegerField(default=0, help_text="Bad answers in a row that count.")
     health_checked_at = models.DateTimeField(null=True, blank=True, editable=False)
-    notes = models.TextField(
+    warnings = models.TextField(
+        db_column="notes",
         blank=True,
         help_text="The settings that the node could not apply, such as a limit; one sentence a line.",
     )
-    notices = models.TextField(
+    timeline_lines = models.TextField(
+        db_column="notices",
         blank=True,
         help_text="The last lines that its node has written on the timeline, for its orchestrator.",
     )
@@ -396,7 +411,7 @@ class Allocation(Recorded):
     @property
     def restart_why(self) -> str:
         """Why it is being restarted; empty if it is not."""
-        return self.desired_why if self.restarting else ""
+        return self.desired_reason if self.restarting else ""
 
     @property
     def storage_owner_key(self) -> str:
@@ -411,7 +426,7 @@ class Allocation(Recorded):
     @property
     def replacement_reason(self) -> str:
         """Why the instance was replaced: the reason for the stop request, or else the reason it ended."""
-        return self.desired_why or self.why
+        return self.desired_reason or self.why
 
     @property
     def standing(self) -> str:
@@ -432,7 +447,7 @@ class Allocation(Recorded):
         if self.status in ALLOCATION_TERMINAL:
             return ""
         if self.desired in UNWANTED:
-            return f"to be stopped: {self.desired_why}" if self.desired_why else "to be stopped"
+            return f"to be stopped: {self.desired_reason}" if self.desired_reason else "to be stopped"
         if self.desired != Desired.STANDBY:
             return ""
         if self.spare:

@@ -92,10 +92,10 @@ def build_deployment_path(deployment_id: str) -> str:
 def record_node_notice(instance: Allocation, text: str, **fields: Any) -> None:
     """Add a line of an instance's node to the timeline, once. An orchestrator on another site gets it by the report."""
     rows = Allocation.objects.filter(pk=instance.pk)
-    recorded = rows.values_list("notices", flat=True).get()
+    recorded = rows.values_list("timeline_lines", flat=True).get()
     if text not in recorded.splitlines():
         lines = f"{recorded}{text}\n"
-        rows.update(notices=lines if len(lines) <= TEXT_MAX else lines[-TEXT_MAX:].partition("\n")[2])
+        rows.update(timeline_lines=lines if len(lines) <= TEXT_MAX else lines[-TEXT_MAX:].partition("\n")[2])
         record_timeline_event(
             instance.deployment, EventKind.NOTICE, f"{instance}: {text}", allocation=instance, **fields
         )

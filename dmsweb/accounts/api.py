@@ -14,7 +14,7 @@ from dmsweb.accounts.messages import ROLE_LAPSE_HELP, ListedAccount
 from dmsweb.accounts.models import User
 from dmsweb.accounts.services import get_user_by_name, list_accounts
 from node.actors.rules.message import Message
-from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 
 ROLE, MACHINE, ENABLE, DISABLE = (f"/dms/user/{word}" for word in ("role", "machine", "enable", "disable"))
 
@@ -81,7 +81,7 @@ class PersonFilter(FilterSet):  # type: ignore[misc]
     active = BooleanFilter("is_active", label="Active")
 
 
-class PersonViewSet(Verbs, viewsets.ReadOnlyModelViewSet[User]):
+class PersonViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[User]):
     """The people who have an account on this site."""
 
     capability: ClassVar = "/dms/user/list"

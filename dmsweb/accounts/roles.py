@@ -67,7 +67,7 @@ def activate_role(holding: RoleHolding) -> None:
         _replace_role_token(holding, token)
         revoke_issued_tokens(
             row
-            for row in _list_valid_tokens(former_of=holding)
+            for row in _list_valid_tokens(former_holding=holding)
             if list_missing_capabilities(paths, row.capabilities)
         )
 
@@ -81,7 +81,9 @@ def suspend_role(identity: Identity) -> None:
         if holding is not None and holding.token is not None and holding.token.revoked_at is None:
             _replace_role_token(holding, None)
         Anchor.objects.filter(given_by=identity).delete()
-        revoke_issued_tokens(_list_valid_tokens(Q(issuer=identity.did) | Q(former_of__identity=identity)))
+        revoke_issued_tokens(
+            _list_valid_tokens(Q(issuer=identity.did) | Q(former_holding__identity=identity))
+        )
 
 
 def restore_role(identity: Identity) -> None:
@@ -92,7 +94,7 @@ def restore_role(identity: Identity) -> None:
 
 
 def _replace_role_token(holding: RoleHolding, token: Token | None) -> None:
-    Token.objects.filter(holding=holding).update(former_of=holding)
+    Token.objects.filter(holding=holding).update(former_holding=holding)
     RoleHolding.objects.filter(pk=holding.pk).update(token=token)
     holding.token = token
 

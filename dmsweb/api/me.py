@@ -27,8 +27,8 @@ from dmsweb.api.lists import TimeFilter
 from node.actors.rules.shapes import build_annotation_schema
 from node.pages.rest_actions import (
     BehaviorAction,
+    BehaviorViewSet,
     RequestFields,
-    Verbs,
     invoke_as_rest_caller,
     read_idempotency_key,
     read_json_body,
@@ -92,7 +92,7 @@ class TokenMadeSerializer(serializers.Serializer[None]):
     expiry = serializers.DateTimeField(allow_null=True)
 
 
-class ApiTokenViewSet(Verbs, mixins.ListModelMixin):
+class ApiTokenViewSet(BehaviorViewSet, mixins.ListModelMixin):
     """The caller's own API tokens."""
 
     capability: ClassVar = "/dms/token/list"

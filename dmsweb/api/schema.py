@@ -18,7 +18,7 @@ from node.actors.impact import WATCHES
 from node.actors.registry import REGISTRY, Behavior
 from node.actors.rules import impact
 from node.actors.rules.shapes import ShapeSchemaGenerator, build_annotation_schema
-from node.pages.rest_actions import STANDARD_ACTIONS, BehaviorAction, Verbs
+from node.pages.rest_actions import STANDARD_ACTIONS, BehaviorAction, BehaviorViewSet
 
 PREFIX, JSON = "/api/v1", "application/json"
 PROBLEM: dict[str, Any] = {
@@ -83,7 +83,7 @@ class Operations(AutoSchema):
 
     @property
     def _command(self) -> BehaviorAction | None:
-        return self.view.verbs.get(self._action) if isinstance(self.view, Verbs) else None
+        return self.view.verbs.get(self._action) if isinstance(self.view, BehaviorViewSet) else None
 
     def get_tags(self) -> list[str]:
         """Return the topic."""

@@ -41,7 +41,7 @@ Located = TypedDict(
 
 def place_of(node: Node) -> dict[str, str]:
     """Return continent, country and city as the owner has set them, else as observed; empty when neither is known."""
-    location: dict[str, str] = node.location or node.observed.get("place") or {}
+    location: dict[str, str] = node.location or node.observed_location.get("place") or {}
     return {name: part for name, part in location.items() if name != "coordinates"}
 
 
@@ -59,8 +59,8 @@ def find_node_coordinates(node: Node) -> Coordinates | None:
     if node.site:
         return None
     degrees = str(node.location.get("coordinates") or "").split(",")
-    if degrees == [""] and place_of(node) == node.observed.get("place"):
-        degrees = node.observed.get("coordinates") or []
+    if degrees == [""] and place_of(node) == node.observed_location.get("place"):
+        degrees = node.observed_location.get("coordinates") or []
     try:
         return parse_coordinates(degrees)
     except ValueError:
@@ -79,16 +79,17 @@ def describe_location_source(node: Node) -> Located:
 def _describe_source(node: Node) -> Located:
     if node.location:
         return {"from": "configured", "detail": "set by the owner"}
-    if node.observed.get("place"):
+    observation = node.observed_location
+    if observation.get("place"):
         return {
             "from": "observed",
-            "detail": f"{node.observed['observers']} peers in different networks see {node.observed['address']}",
-            "observers": node.observed["observers"],
-            "address": node.observed["address"],
+            "detail": f"{observation['observers']} peers in different networks see {observation['address']}",
+            "observers": observation["observers"],
+            "address": observation["address"],
         }
     return {
         "from": "unknown",
-        "detail": node.observed.get("detail") or "not looked up yet",
+        "detail": observation.get("detail") or "not looked up yet",
         "hint": UNKNOWN_HINT,
     }
 
@@ -98,13 +99,15 @@ def record_observed_location(node: Node, observation: Mapping[str, Any]) -> bool
 
     A new place adds a line to the node's timeline.
     """
-    if node.observed == dict(observation):
+    if node.observed_location == dict(observation):
         return False
-    before, node.observed = node.observed, dict(observation)
-    Node.objects.filter(pk=node.pk).update(observed=node.observed)
-    if before.get("place") != node.observed.get("place"):
-        place = ", ".join(node.observed.get("place", {}).values()) or "unknown"
-        record_node_event(node, "capability", f"location of its public address: {place}", **node.observed)
+    before, node.observed_location = node.observed_location, dict(observation)
+    Node.objects.filter(pk=node.pk).update(observed_location=node.observed_location)
+    if before.get("place") != node.observed_location.get("place"):
+        place = ", ".join(node.observed_location.get("place", {}).values()) or "unknown"
+        record_node_event(
+            node, "capability", f"location of its public address: {place}", **node.observed_location
+        )
     return True
 
 

@@ -33,7 +33,7 @@ from node.models import (
     UsageSample,
 )
 from node.pages.lists import ExportMixin, build_paginated_response, paginated_action
-from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 from node.pages.shapes import schema_from_return_type
 from node.selectors import (
     benchmarks_visible_to,
@@ -192,6 +192,7 @@ class PortSerializer(serializers.ModelSerializer[PortReservation]):
     class Meta:
         model = PortReservation
         fields = ("id", "port", "node", "allocation_id", "heir", "created_at")
+        extra_kwargs: ClassVar = {"heir": {"source": "is_waiting"}}
 
 
 class ForeignContainerSerializer(serializers.ModelSerializer[ForeignContainer]):
@@ -236,7 +237,7 @@ class NodeEventSerializer(serializers.ModelSerializer[NodeEvent]):
         fields = ("id", "at", "node", "actor", "kind", "text", "data")
 
 
-class NodeViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Node]):
+class NodeViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Node]):
     """The nodes of this site."""
 
     capability: ClassVar = {

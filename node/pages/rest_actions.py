@@ -93,7 +93,7 @@ def invoke_as_rest_caller(
 class BehaviorAction:
     """The behavior of a verb.
 
-    One that chooses among behaviors (`Verbs.list_behavior_calls`) has `others` and a `body` of its own.
+    One that chooses among behaviors (`BehaviorViewSet.list_behavior_calls`) has `others` and a `body` of its own.
     """
 
     path: str
@@ -115,7 +115,7 @@ class BehaviorAction:
         return any(can_invoke(get_caller_identity(request), path) for path in self.paths)
 
 
-class Verbs(viewsets.GenericViewSet[Any]):
+class BehaviorViewSet(viewsets.GenericViewSet[Any]):
     """A resource with a handler for each of its `verbs`. `addressed` are the members that name a row."""
 
     verbs: ClassVar[Mapping[str, BehaviorAction]] = {}
@@ -245,7 +245,7 @@ class Verbs(viewsets.GenericViewSet[Any]):
 
 
 def _build_handler(name: str) -> Callable[..., Response]:
-    def handler(self: Verbs, request: Request, **kwargs: str) -> Response:
+    def handler(self: BehaviorViewSet, request: Request, **kwargs: str) -> Response:
         return self.perform(request)
 
     handler.__name__ = name

@@ -394,7 +394,7 @@ def test_an_unnamed_volume_has_one_writer(shop: Shop):
     old.refresh_from_db()
     new = shop.row("web")
     assert old.ended_at and new.started_at and old.ended_at < new.started_at
-    assert new.gap == "only one instance may write to its volume"
+    assert new.blocked_reason == "only one instance may write to its volume"
 
 
 def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(shop: Shop, monkeypatch):
@@ -408,7 +408,7 @@ def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(shop: Sh
     shop.deploy(web=web("v1"), proxy=proxy())
     shop.apply(web=web("v2"), proxy=proxy())
     shop.settled()
-    assert "no fixed addresses" in shop.row("web").gap
+    assert "no fixed addresses" in shop.row("web").blocked_reason
     assert version_at(shop.inner("proxy")) == "v2"
 
 
@@ -417,6 +417,6 @@ def test_copies_run_without_a_front_where_the_kernel_has_none(shop: Shop, monkey
     shop.ports = PORTS[:1]
     shop.deploy(web=web("v1", replicas=2, healthcheck=CHECK), proxy=proxy())
     assert shop.fronts() == []
-    assert shop.row("web-2").notes.startswith("it has no load balancer, because the kernel refuses")
+    assert shop.row("web-2").warnings.startswith("it has no load balancer, because the kernel refuses")
     assert shop.resolved("web", by="proxy") == {shop.row(name).priv_addr for name in ("web-1", "web-2")}
     assert version_at(shop.public("web-1")) == "v1"

@@ -41,12 +41,12 @@ def prepare_attempt(job: InstanceWork) -> PreparedReport:
         # A new replica should open the same ports as the others. Members of a group may have different roles.
         sibling = running.filter(build_replicas_filter(attempt)).first()
     overlap_obstacle = ""
-    if predecessor and attempt.name not in attempt.in_way:
+    if predecessor and attempt.name not in attempt.blocked_by:
         overlap_obstacle = _describe_overlap_obstacle(attempt, predecessor, request)
     return PreparedReport(
         **build_attempt_fields(attempt),
-        open_before=_list_expected_ports(attempt, sibling),
-        gap=overlap_obstacle,
+        predecessor_ports=_list_expected_ports(attempt, sibling),
+        blocked_reason=overlap_obstacle,
     )
 
 

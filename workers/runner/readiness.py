@@ -69,7 +69,7 @@ def record_ready_instances(job: InstanceWork) -> None:
 
 def _find_awaited_port(instance: Allocation, executor: Networking, now: datetime) -> str:
     """Return the port that an updated instance has yet to open, or "". A health check replaces this test."""
-    if instance.open_before is None or instance.health:
+    if instance.predecessor_ports is None or instance.health:
         return ""
     open_ports = executor.find_listening_ports(instance.execution_id)
     if open_ports is None:
@@ -81,7 +81,7 @@ def _find_awaited_port(instance: Allocation, executor: Networking, now: datetime
         open_ports,
         public=readiness.list_private_ports(instance.bindings),
         exposed=[f"{number}/tcp" for number in instance.exposed.split()],
-        open_before=instance.open_before,
+        predecessor_ports=instance.predecessor_ports,
         public_before=readiness.list_private_ports(predecessor.bindings if predecessor else ()),
     )
     timeout = timedelta(seconds=NUMBERS.allocation_any_port_s)

@@ -114,7 +114,14 @@ def _advance_site_deployments(orchestrator: Node, runner: NodeRunner) -> None:
     with log_and_suppress("using the free resources of", orchestrator.name):
         if waiting:  # the steps above may have taken long
             orchestrator.refresh_from_db(
-                fields=["draining_at", "drained_at", "drain_reason", "vacating", "vacate_by", "preferences"]
+                fields=[
+                    "draining_at",
+                    "drained_at",
+                    "drain_reason",
+                    "drain_moves_services",
+                    "drain_deadline",
+                    "preferences",
+                ]
             )
         handle_freed_resources(orchestrator)
 

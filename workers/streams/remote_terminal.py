@@ -52,7 +52,7 @@ class MessageLink(Protocol):
 
 
 def open_remote_terminal(target: Allocation | Volume, command: ExecCommand) -> RemoteTerminal:
-    """Run `command` on the node or site of an allocation or a volume; Unopened says why that is not possible."""
+    """Run `command` on the node or site of an allocation or a volume, or raise OpenFailedError."""
     kind = HalfDuplexTerminal if command.files in COPYING else RemoteTerminal
     if command.ssh:
         kind = SshTerminal
@@ -147,7 +147,7 @@ class RemoteTerminal:
         self._problem = ""
 
     def wait_until_started(self) -> None:
-        """Wait until the command runs; Unopened says why it does not."""
+        """Wait until the command runs, or raise OpenFailedError."""
         unopened = f"{self._where} did not open the terminal"
         try:
             document = json.loads(self._socket.recv(NUMBERS.stream_open_timeout_s))

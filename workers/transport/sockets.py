@@ -82,7 +82,7 @@ class SiteSocket:
         )
 
     def open(self) -> blocking.ClientConnection:
-        """Return the socket for threads; Unopened says why there is none."""
+        """Return the socket for threads, or raise OpenFailedError."""
         for place in self._places:
             with self._record_attempt(place):
                 address, options = self._prepare_connection(place)
@@ -93,7 +93,7 @@ class SiteSocket:
         raise self._build_unreachable_error()
 
     async def aopen(self) -> asynchronous.ClientConnection:
-        """Return the socket for an event loop; Unopened says why there is none."""
+        """Return the socket for an event loop, or raise OpenFailedError."""
         for place in self._places:
             with self._record_attempt(place):
                 address, options = await asyncio.to_thread(self._prepare_connection, place)

@@ -312,8 +312,12 @@ class Orchestrated(Deployment):
                 (instance.attempt for instance in rows.instances if instance.name == name), default=0
             ),
         )
-        in_way = self.world.in_way(self, instance)
-        return replace(instance, in_way=in_way, gap="there is no capacity for both") if in_way else instance
+        blocked_by = self.world.blocked_by(self, instance)
+        return (
+            replace(instance, blocked_by=blocked_by, blocked_reason="there is no capacity for both")
+            if blocked_by
+            else instance
+        )
 
     def _open(self, name: str) -> int:
         """Ask a site to commit; return the generation of its part."""

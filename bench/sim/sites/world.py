@@ -149,7 +149,7 @@ class World:
         """Say whether a node gives room to these allocations of a deployment now."""
         raise NotImplementedError
 
-    def in_way(self, deployment: Deployment, instance: Instance) -> tuple[str, ...]:
+    def blocked_by(self, deployment: Deployment, instance: Instance) -> tuple[str, ...]:
         """Return the allocations whose outdated instances hold what a new one needs of its node."""
         return ()
 

@@ -39,11 +39,11 @@ def find_stop_reason(session: ExecSession) -> str:
     stops = deployment.events.filter(kind=EventKind.SHUTDOWN, at__gte=session.created_at)
     if stop := stops.exclude(data__has_key="cause").order_by("at").first():
         return stop.text
-    reasons = (allocation.must_leave, allocation.desired_why if allocation.stopping else "")
+    reasons = (allocation.leave_reason, allocation.desired_reason if allocation.stopping else "")
     if any(reasons):
         return "; ".join(dict.fromkeys(filter(None, reasons)))
     if allocation.restarting or not same_attempt:
-        return f"it restarts ({allocation.desired_why})" if allocation.desired_why else "it restarts"
+        return f"it restarts ({allocation.desired_reason})" if allocation.desired_reason else "it restarts"
     return allocation.why if allocation.reason else deployment.failure
 
 

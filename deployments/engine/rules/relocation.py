@@ -23,12 +23,12 @@ from deployments.spec.ensemble.model import AllocationType
 
 def start_move_on_notice(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     """Move ensemble nodes off machines that are about to be reclaimed, unless that would lose files."""
-    must_leave = [instance for instance in facts.current.values() if _has_to_leave(facts, instance)]
-    if not must_leave or facts.update is not None or facts.running_at is None:
+    leave_reason = [instance for instance in facts.current.values() if _has_to_leave(facts, instance)]
+    if not leave_reason or facts.update is not None or facts.running_at is None:
         return
     if facts.moved_at is not None and now < facts.moved_at + timedelta(seconds=NUMBERS.move_again_s):
         return
-    leaving = [instance for instance in must_leave if _should_move(facts, instance)]
+    leaving = [instance for instance in leave_reason if _should_move(facts, instance)]
     if leaving:
         reason = leaving[0].notice or wording.describe_reclaim(leaving[0].machine)
         yield StartMove(reason, {instance.node: instance.machine for instance in leaving})

@@ -197,7 +197,7 @@ def retire_superseded(facts: DeploymentFacts, now: datetime) -> Iterator[Action]
         if instance.new and instance.name in facts.held_back:
             return "the update is paused"
         if instance.new and any(
-            other.name in instance.in_way for other in staying if other.round < instance.round
+            other.name in instance.blocked_by for other in staying if other.round < instance.round
         ):
             return "what it waits for stays by now"
         if instance.new and kept_machines.get(instance.node, instance.machine).id != instance.machine.id:
@@ -257,8 +257,8 @@ def _iter_node_blockers(
             is_other_allocation = blocker.name != successor.name
             if on_other_machine and is_other_allocation and not node_prepared:
                 continue
-            if is_other_allocation and blocker.name in successor.in_way:
-                yield blocker, successor.gap
+            if is_other_allocation and blocker.name in successor.blocked_by:
+                yield blocker, successor.blocked_reason
             else:
                 move_reason = "its ensemble node changes its machine" if on_other_machine else ""
                 yield blocker, rollout.find_stop_first_reason(facts, successor) or move_reason

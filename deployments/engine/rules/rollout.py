@@ -185,7 +185,7 @@ def find_stop_first_reason(facts: DeploymentFacts, new: Instance) -> str:
     if facts.move and facts.move.volumes:
         return "the volumes are copied in between"
     version_reason = facts.version[new.name].gap(back=facts.update.back)
-    machine_reason = new.gap if new.name in new.in_way else ""
+    machine_reason = new.blocked_reason if new.name in new.blocked_by else ""
     return earlier_releases.find_stop_first_reason(facts, new) or version_reason or machine_reason
 
 
@@ -209,7 +209,7 @@ def list_blocking_instances(facts: DeploymentFacts, new: Instance) -> list[Insta
                 return True
         if not facts.is_outdated(instance):
             return False
-        return instance.name in new.in_way or (moves_with_others and instance in on_old_machine)
+        return instance.name in new.blocked_by or (moves_with_others and instance in on_old_machine)
 
     return [instance for instance in facts.dispatched if is_blocking(instance)]
 

@@ -206,7 +206,7 @@ def start_local_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Act
 
     def must_wait(instance: Instance) -> bool:
         # A provider may receive an instance while the one that it replaces is still stopping.
-        if not stopping.isdisjoint((instance.name, *instance.in_way)):
+        if not stopping.isdisjoint((instance.name, *instance.blocked_by)):
             return True
         conditions = _get_wait_conditions(facts, instance)
         if instance.level > max_level and not conditions:

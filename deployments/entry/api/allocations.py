@@ -55,7 +55,7 @@ from node.actors.rules.shapes import build_annotation_schema
 from node.machine.services.kept_containers import build_kept_size_expression
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import build_paginated_response, paginated_action
-from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 from node.peers.selectors.names import SiteNames
 
 
@@ -178,6 +178,7 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
             "started_at",
             "ended_at",
         )
+        extra_kwargs: ClassVar = {"notes": {"source": "warnings"}}
 
 
 class AttemptSerializer(serializers.ModelSerializer[AllocationAttempt]):
@@ -233,7 +234,7 @@ class AllocationListSerializer(serializers.Serializer[None]):
 
 
 @extend_schema_view(list=extend_schema(parameters=[AllocationListSerializer]))
-class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
+class AllocationViewSet(BehaviorViewSet, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
     """Allocations: the workloads of deployments."""
 
     capability: ClassVar = {

@@ -14,7 +14,7 @@ from deployments.access.browse.api import FILES_ACTIONS, FilesMixin
 from deployments.access.browse.services import FileBrowser
 from deployments.storage.volume.selectors import FILES, require_volume_permission, volumes_visible_to
 from node.models import Volume
-from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 
 
 class VolumeSerializer(serializers.ModelSerializer[Volume]):
@@ -49,7 +49,7 @@ class VolumeSerializer(serializers.ModelSerializer[Volume]):
         )
 
 
-class VolumeViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
+class VolumeViewSet(BehaviorViewSet, FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
     """Volumes on all nodes of the site, and those of its people on other sites."""
 
     capability: ClassVar = {"": "/dms/node/volume/list", **dict.fromkeys(FILES_ACTIONS, FILES)}

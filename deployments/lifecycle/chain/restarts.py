@@ -41,7 +41,7 @@ def renew_deployment_waits(deployment: Deployment, ensemble: Ensemble, *, partly
         return
     for wait, predecessor in outdated:
         reopen_wait(deployment, wait, predecessor)
-    deployment.allocations.update(desired=Desired.RETIRE, desired_why="it waits for other work again")
+    deployment.allocations.update(desired=Desired.RETIRE, desired_reason="it waits for other work again")
     deployment.awaits = True
     deployment.save(update_fields=["awaits"])
 

@@ -17,7 +17,7 @@ from deployments.operations.array.behaviors import PATH, serialize_tasks
 from deployments.operations.array.rules.grid import ParameterGrid
 from deployments.pages.arrays.lines import ARRAY_DISPLAY_STATE
 from node.pages.lists import paginated_action
-from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 from node.pages.rest_fields import NAME_LOOKUP, StateField
 
 INFO = "/dms/node/deployment/info/array"
@@ -74,7 +74,7 @@ class ArrayTaskSerializer(serializers.Serializer[object]):
     machine = serializers.CharField()
 
 
-class ArrayViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Array]):
+class ArrayViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Array]):
     """Arrays: tasks that run once for each index, line or combination of a grid."""
 
     capability: ClassVar = {"list": "/dms/node/deployment/list/arrays", "": INFO}

@@ -16,7 +16,7 @@ from deployments.operations.schedule.behaviors import INFO, LIST, SCHEDULE
 from deployments.operations.schedule.entries import ALL_RUNS, RUNS_IN_A_LINE, serialize_schedules
 from deployments.operations.schedule.messages import WHEN_HELP, ScheduleEntry
 from deployments.operations.schedule.selectors import get_schedule, list_schedules
-from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 from node.pages.rest_fields import NAME_LOOKUP, MessageViewSet, StateField
 
 
@@ -52,7 +52,7 @@ class ScheduleSerializer(serializers.Serializer[Schedule]):
     )
 
 
-class ScheduleViewSet(Verbs, MessageViewSet[Schedule]):
+class ScheduleViewSet(BehaviorViewSet, MessageViewSet[Schedule]):
     """Schedules: ensembles that are deployed at certain times, and the hours of services."""
 
     capability: ClassVar = {"list": LIST, "": INFO}

@@ -109,7 +109,7 @@ def commit_placement(
                 spec=spec.document(),
                 granted=(grant.resources if grant else to_ledger_resources(spec.resources)).document(),
                 rights=rights.get(node, ContainerRights.TIGHT),
-                lasts_s=limits.get(name) if grant else None,
+                max_duration_s=limits.get(name) if grant else None,
                 level=depth[name],
                 awaited_to_end=spec.ready_when == COMPLETED,
                 dns_name=spec.dns_name,
@@ -120,7 +120,9 @@ def commit_placement(
             if name in priced:
                 row.contract, row.tariff = priced[name][0], priced[name][1].document()
             if grant:
-                row.in_way, row.gap = neighbours.list_blockers(placed[name], grant.ports, grant.lenders)
+                row.blocked_by, row.blocked_reason = neighbours.list_blockers(
+                    placed[name], grant.ports, grant.lenders
+                )
             rows.append(row)
     return Allocation.objects.bulk_create(rows)
 

@@ -27,7 +27,7 @@ ATTEMPTS_MAX: Final = 2**30 - 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObservedState:
-    """The facts of an instance, under the names of its columns."""
+    """The facts of an instance, under the attribute names of `Allocation`."""
 
     status: str = ""
     reason: str = ""
@@ -38,10 +38,10 @@ class ObservedState:
     execution_id: str = ""
     priv_addr: str = ""
     exposed: str = ""
-    notes: str = ""
-    notices: str = ""
+    warnings: str = ""
+    timeline_lines: str = ""
     image: str = ""
-    must_leave: str = ""
+    leave_reason: str = ""
     attempt: int = 0
     health_failures: int = 0
     early_ends: int = 0
@@ -63,6 +63,8 @@ class ObservedState:
 
 
 COLUMNS: Final = tuple(field.name for field in fields(ObservedState))
+# The released names under which other sites send and expect these attributes.
+WIRE_NAMES: Final = {"warnings": "notes", "timeline_lines": "notices", "leave_reason": "must_leave"}
 TIMES: Final = tuple(name for name in COLUMNS if name.endswith("_at"))
 
 
@@ -120,8 +122,8 @@ class RemoteInstanceReport:
     interruption: Interruption | None = None
     ports: tuple[int, ...] = ()
     host: str = ""
-    in_way: tuple[str, ...] = ()  # the allocations whose outdated instances have to end before it starts
-    gap: str = ""  # why
+    blocked_by: tuple[str, ...] = ()  # the allocations whose outdated instances have to end before it starts
+    blocked_reason: str = ""
     tells_up: bool = True  # release 0.1 does not
 
     @classmethod
@@ -131,7 +133,7 @@ class RemoteInstanceReport:
         def read_text(name: str) -> str:
             return str(body.get(name) or "").replace("\x00", "")[: MAX_LENGTHS.get(name, TEXT_MAX)]
 
-        code, ports, in_way = body.get("exit_code"), body.get("ports"), body.get("in_way")
+        code, ports, blocked_by = body.get("exit_code"), body.get("ports"), body.get("in_way")
         observed = ObservedState(
             status=read_text("status") if read_text("status") in tuple(AllocationStatus) else "",
             reason=read_text("reason"),
@@ -142,10 +144,10 @@ class RemoteInstanceReport:
             execution_id=read_text("execution_id"),
             priv_addr=read_text("priv_addr"),
             exposed=read_text("exposed"),
-            notes=read_text("notes"),
-            notices=read_text("notices"),
+            warnings=read_text("notes"),
+            timeline_lines=read_text("notices"),
             image=read_text("image"),
-            must_leave=read_text("must_leave"),
+            leave_reason=read_text("must_leave"),
             attempt=min(_parse_count(body.get("attempt")), ATTEMPTS_MAX),
             health_failures=_parse_count(body.get("health_failures")),
             early_ends=_parse_count(body.get("early_ends")),
@@ -168,10 +170,10 @@ class RemoteInstanceReport:
             interruption=next((kind for kind in Interruption if kind == body.get("interruption")), None),
             ports=tuple(map(_parse_count, ports)) if isinstance(ports, list) else (),
             host=read_text("host")[:255],
-            in_way=tuple(name for name in in_way if isinstance(name, str))
-            if isinstance(in_way, list)
+            blocked_by=tuple(name for name in blocked_by if isinstance(name, str))
+            if isinstance(blocked_by, list)
             else (),
-            gap=read_text("gap"),
+            blocked_reason=read_text("gap"),
             tells_up="up_at" in body,
         )
 
@@ -181,7 +183,7 @@ class RemoteInstanceReport:
             "name": self.name,
             "node": self.node,
             "node_lost": self.node_lost,
-        } | self.observed.to_columns()
+        } | {WIRE_NAMES.get(name, name): value for name, value in self.observed.to_columns().items()}
         body |= {name: at.isoformat() if (at := getattr(self.observed, name)) else "" for name in TIMES}
         if self.round is not None:
             body |= {
@@ -190,8 +192,8 @@ class RemoteInstanceReport:
                 "given_back": self.given_back,
                 "ports": list(self.ports),
                 "host": self.host,
-                "in_way": list(self.in_way),
-                "gap": self.gap,
+                "in_way": list(self.blocked_by),
+                "gap": self.blocked_reason,
             }
         if self.paused:
             body["paused"] = True

@@ -286,12 +286,14 @@ def _store_observed_state(deployment: Deployment, row: Allocation, observed: Obs
     if all(getattr(row, name) == value for name, value in values.items()):
         return False
     before = row.status, row.attempt
-    recorded = row.notices.splitlines()
-    for line in (line for line in observed.notices.splitlines()[-NOTICES_MAX:] if line not in recorded):
+    recorded = row.timeline_lines.splitlines()
+    for line in (
+        line for line in observed.timeline_lines.splitlines()[-NOTICES_MAX:] if line not in recorded
+    ):
         record_timeline_event(deployment, EventKind.NOTICE, f"{row}: {line}", allocation=row)
-    if observed.must_leave and not row.must_leave:
+    if observed.leave_reason and not row.leave_reason:
         record_timeline_event(
-            deployment, EventKind.NOTICE, f"{row}: {observed.must_leave}", allocation=row, news=News.EVICTED
+            deployment, EventKind.NOTICE, f"{row}: {observed.leave_reason}", allocation=row, news=News.EVICTED
         )
     ending = {"desired_attempt": 0, "end_reported_at": timezone.now()} if observed.ended else {}
     Allocation.objects.filter(pk=row.pk).update(**values, **ending)
@@ -336,9 +338,11 @@ def _store_ports(row: Allocation, report: RemoteInstanceReport, now: datetime) -
 
 def _store_blockers(row: Allocation, report: RemoteInstanceReport, names: set[str]) -> bool:
     """Store what the site has found in the way of an instance. It has no say about `names` that it does not run."""
-    in_way = sorted(names.intersection(report.in_way))
+    blocked_by = sorted(names.intersection(report.blocked_by))
     rows = Allocation.objects.filter(pk=row.pk)
-    return (in_way, report.gap) != (row.in_way, row.gap) and bool(rows.update(in_way=in_way, gap=report.gap))
+    return (blocked_by, report.blocked_reason) != (row.blocked_by, row.blocked_reason) and bool(
+        rows.update(blocked_by=blocked_by, blocked_reason=report.blocked_reason)
+    )
 
 
 def build_instance_ports(row: Allocation, public: Iterable[int]) -> list[GivenPort]:

@@ -77,13 +77,13 @@ def _build_instance_report(row: Allocation, job: Job, host: str) -> RemoteInstan
         observed=observed,
         node_lost=find_offline_time(row.node) is not None,
         wanted=row.desired in states.WANTED,
-        given_back=row.desired_why if row.desired == Desired.RETIRE or row.paused else "",
+        given_back=row.desired_reason if row.desired == Desired.RETIRE or row.paused else "",
         paused=row.paused,
         interruption=Interruption(row.interruption) if row.interruption else None,
         ports=tuple(port.public for port in row.bindings),
         host=host,
-        in_way=tuple(row.in_way),
-        gap=row.gap,
+        blocked_by=tuple(row.blocked_by),
+        blocked_reason=row.blocked_reason,
     )
 
 

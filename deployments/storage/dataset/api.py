@@ -12,7 +12,7 @@ from capabilities.people.naming import format_qualified_name
 from deployments.models import DatasetVersion
 from deployments.storage.dataset.behaviors import PATH, DatasetItem, build_dataset_items
 from deployments.storage.dataset.selectors import versions_visible_to
-from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 from node.pages.rest_fields import MessageViewSet, StateField
 
 
@@ -36,7 +36,7 @@ class DatasetSerializer(serializers.Serializer[DatasetVersion]):
     created_at = serializers.DateTimeField()
 
 
-class DatasetViewSet(Verbs, MessageViewSet[DatasetVersion]):
+class DatasetViewSet(BehaviorViewSet, MessageViewSet[DatasetVersion]):
     """The versions of datasets. DELETE withdraws one version; PATCH changes who may mount any of them."""
 
     capability: ClassVar = "/dms/node/volume/list/datasets"

@@ -117,7 +117,7 @@ def _retire_stopped(volumes: Sequence[Volume]) -> None:
         together = Allocation.objects.filter(
             deployment=row.deployment_id, ensemble_node=row.ensemble_node, node=row.node_id
         )
-        together.update(desired=Desired.RETIRE, desired_why="its volumes were restored on another machine")
+        together.update(desired=Desired.RETIRE, desired_reason="its volumes were restored on another machine")
 
 
 def abandon_recovery(deployment: Deployment, recovery: Recovery) -> None:

@@ -10,7 +10,7 @@ from rest_framework import serializers, viewsets
 from capabilities.caller import get_caller_identity
 from deployments.models import Secret
 from deployments.storage.secret.selectors import require_own_secret, secrets_visible_to
-from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 
 SET = "/dms/node/deployment/secret/set"
 
@@ -27,7 +27,7 @@ class SecretSerializer(serializers.ModelSerializer[Secret]):
         fields = ("id", "name", "owner", "team", "changed_by", "changed_at", "created_at")
 
 
-class SecretViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Secret]):
+class SecretViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Secret]):
     """Secrets of a person and their teams."""
 
     capability: ClassVar = "/dms/node/deployment/secret/list"

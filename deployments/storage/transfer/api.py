@@ -10,7 +10,7 @@ from rest_framework import serializers, viewsets
 from capabilities.caller import get_caller_identity
 from deployments.models import Transfer
 from deployments.storage.transfer.selectors import transfers_visible_to
-from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 
 
 class TransferSerializer(serializers.ModelSerializer[Transfer]):
@@ -36,7 +36,7 @@ class TransferSerializer(serializers.ModelSerializer[Transfer]):
         )
 
 
-class TransferViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Transfer]):
+class TransferViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Transfer]):
     """Copies of volumes, under way and ended. `POST /volumes/ID/copy/` begins one."""
 
     capability = "/dms/node/volume/copy/list"

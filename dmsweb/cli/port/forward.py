@@ -106,7 +106,7 @@ class ForwardTarget:
         self.name, self.path = response["AllocationName"], response["Path"]
 
     async def connect(self) -> StreamPair:
-        """Return a new connection to the port; Unopened or Refusal says why there is none."""
+        """Return a new connection to the port, or raise a Refusal."""
         path = self.path
         try:
             if path:

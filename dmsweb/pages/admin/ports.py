@@ -150,11 +150,11 @@ class PortAdmin(DetailedAdmin[PortHolder]):
     ]
     list_select_related = ["node"]
     list_left_out = prefix_related_fields("node", NODE_DOCUMENTS)
-    ordering = ["port", "node__name", "heir"]
+    ordering = ["port", "node__name", "is_waiting"]
     search_fields = ["allocation_id"]
     search_help_text = "Port or name"
     readonly_fields = ("deployment", "service", "owner", "inner_port", "state")
-    exclude = ["heir"]  # the state says it in words
+    exclude = ["is_waiting"]  # the state says it in words
 
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
@@ -221,7 +221,7 @@ class PortAdmin(DetailedAdmin[PortHolder]):
     @admin.display
     def state(self, row: PortReservation) -> str:
         """Whether the holder uses the port, or is next in line for it."""
-        if row.heir:
+        if row.is_waiting:
             return render_with_note(badge("waiting"), "until its holder releases it")
         allocation = self.get_details(row).allocation
         return badge(

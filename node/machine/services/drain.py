@@ -25,7 +25,9 @@ def mark_node_draining(
         if Onboarding.objects.filter(node=node).exists():
             lock_ledger(node)
         started = Node.objects.filter(pk=node.pk, draining_at=None).update(draining_at=now, drained_at=None)
-        Node.objects.filter(pk=node.pk).update(drain_reason=reason, vacating=move, vacate_by=until)
+        Node.objects.filter(pk=node.pk).update(
+            drain_reason=reason, drain_moves_services=move, drain_deadline=until
+        )
         if started:
             text = "draining: accepts no new work" + (f" ({reason})" if reason else "")
             record_node_event(node, "draining", text, actor=actor, reason=reason)
@@ -40,7 +42,13 @@ def clear_node_draining(node: Node, *, actor: str) -> bool:
         ended = (
             Node.objects.filter(pk=node.pk)
             .exclude(draining_at=None)
-            .update(draining_at=None, drained_at=None, drain_reason="", vacating=False, vacate_by=None)
+            .update(
+                draining_at=None,
+                drained_at=None,
+                drain_reason="",
+                drain_moves_services=False,
+                drain_deadline=None,
+            )
         )
         if ended:
             record_node_event(node, "draining", "accepts work again", actor=actor)

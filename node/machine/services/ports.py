@@ -1,6 +1,6 @@
 """Port reservations in the database. An allocation reserves all the ports it needs, or none.
 
-Each port has one holder. Further reservations of it have `heir` set, and are next in line when it is released.
+Each port has one holder. Further reservations of it have `is_waiting` set, and are next in line when it is released.
 """
 
 from __future__ import annotations
@@ -64,16 +64,18 @@ def transfer_ports_to_heirs(node_ids: Collection[UUID]) -> None:
         next_holders: dict[int, PortReservation] = {}
         for row in sorted(rows, key=lambda row: predecessor_counts.get(row.allocation_id, 0)):
             next_holders.setdefault(row.port, row)
-        promotions = {row.port: row.pk for row in next_holders.values() if row.heir}
+        promotions = {row.port: row.pk for row in next_holders.values() if row.is_waiting}
         if promotions:
             # Demote the current holders first: the unique constraint allows only one holder per port.
-            PortReservation.objects.filter(node_id=node_id, port__in=promotions, heir=False).update(heir=True)
-            PortReservation.objects.filter(pk__in=promotions.values()).update(heir=False)
+            PortReservation.objects.filter(node_id=node_id, port__in=promotions, is_waiting=False).update(
+                is_waiting=True
+            )
+            PortReservation.objects.filter(pk__in=promotions.values()).update(is_waiting=False)
 
 
 def _list_ports_with_heirs(node_ids: Collection[UUID]) -> dict[UUID, set[int]]:
     by_node: dict[UUID, set[int]] = {}
-    for node_id, port in PortReservation.objects.filter(node__in=node_ids, heir=True).values_list(
+    for node_id, port in PortReservation.objects.filter(node__in=node_ids, is_waiting=True).values_list(
         "node", "port"
     ):
         by_node.setdefault(node_id, set()).add(port)
@@ -87,7 +89,7 @@ class PortAllocator:
     Refusals name a port's holder only if `asker` may see it.
 
     `apart` has the allocations that never run at the same time as the new ones, or that share ports with
-    them. Their ports count as free and are reserved with `heir` set; `transfer_ports_to_heirs` then picks the
+    them. Their ports count as free and are reserved with `is_waiting` set; `transfer_ports_to_heirs` then picks the
     holder.
     """
 
@@ -170,7 +172,7 @@ class PortAllocator:
     def list_held_ports(self) -> dict[int, str]:
         """Return which allocation holds which port."""
         # Holders are sorted last, so that they overwrite heirs in the result.
-        rows = PortReservation.objects.filter(node=self.node).order_by("-heir")
+        rows = PortReservation.objects.filter(node=self.node).order_by("-is_waiting")
         return {
             port: name
             for port, name in rows.values_list("port", "allocation_id")
@@ -210,7 +212,7 @@ class PortAllocator:
         asker = self._asker
         if asker is None:
             return ""
-        row = PortReservation.objects.filter(node=self.node, port=port).order_by("heir").first()
+        row = PortReservation.objects.filter(node=self.node, port=port).order_by("is_waiting").first()
         if row is not None:
             if not ports_visible_to(asker).filter(pk=row.pk).exists():
                 return ""
@@ -227,7 +229,10 @@ class PortAllocator:
     def _insert_reservations(self, allocation_id: str, ports: Sequence[int]) -> None:
         rows = [
             PortReservation(
-                node=self.node, port=port, allocation_id=allocation_id, heir=port in self._inherited_ports
+                node=self.node,
+                port=port,
+                allocation_id=allocation_id,
+                is_waiting=port in self._inherited_ports,
             )
             for port in ports
         ]

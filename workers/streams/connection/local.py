@@ -22,7 +22,7 @@ async def connect_to_local_container(
     host: str,
     factory: Callable[[], asyncio.Protocol],
 ) -> tuple[asyncio.Transport, asyncio.Protocol]:
-    """Connect to `port` at the container's address, or from it to `host`; Unopened says why that is not possible."""
+    """Connect to `port` at the container's address, or from it to `host`, or raise OpenFailedError."""
     if host:
         link = await _dial_from_container(allocation, executor, execution, host, port)
     else:

@@ -45,7 +45,7 @@ _ticket_locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
 async def connect_at_site(
     allocation: Allocation, port: int, host: str, factory: Callable[[], asyncio.Protocol]
 ) -> tuple[asyncio.Transport, asyncio.Protocol]:
-    """Connect to `port` of an allocation on another site; Unopened says why that is not possible."""
+    """Connect to `port` of an allocation on another site, or raise OpenFailedError."""
     key = (allocation.pk, port, host)
     cached = _tickets.get(key)
     if cached is not None and cached.until > time.monotonic():

@@ -40,7 +40,7 @@ class AllocationConnections:
 
 
 def _resolve_connector(allocation_id: str) -> Connect:
-    """Return the function that connects to the allocation; Unopened if it cannot be reached.
+    """Return the function that connects to the allocation, or raise OpenFailedError.
 
     The engine tells the address each time: after a restart another container may have the former one.
     """

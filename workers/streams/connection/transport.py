@@ -219,7 +219,7 @@ class CarriedTransport(asyncio.Transport):
 async def open_carried_transport(
     carrier: Carrier, protocol: asyncio.Protocol, *, held_s: float = 0.0
 ) -> CarriedTransport:
-    """Wait until the other side has connected to the port, and return the transport; Unopened says why it has not."""
+    """Wait until the other side has connected to the port, and return the transport, or raise OpenFailedError."""
     try:
         async with asyncio.timeout(2 * NUMBERS.open_timeout_s + held_s):
             document = json.loads(await carrier.receive() or "")

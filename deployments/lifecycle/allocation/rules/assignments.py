@@ -70,11 +70,12 @@ class ProgressReport(InstanceReport):
 class PreparedReport(InstanceReport):
     """The instance has everything for its start.
 
-    In an update, `open_before` are the ports of the instance before it, and `gap` says why that has to end first.
+    In an update, `predecessor_ports` are the ports of the instance before it, and `blocked_reason` says why
+    that instance has to end first.
     """
 
-    open_before: tuple[str, ...] | None = None
-    gap: str = ""
+    predecessor_ports: tuple[str, ...] | None = None
+    blocked_reason: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -40,7 +40,7 @@ def describe_awaited_port(
     *,
     public: Collection[str],
     exposed: Collection[str],
-    open_before: Collection[str],
+    predecessor_ports: Collection[str],
     public_before: Collection[str],
 ) -> str:
     """Return what an instance has yet to open: `port 80/tcp`, `ANY_PORT`, or "" for nothing.
@@ -49,9 +49,9 @@ def describe_awaited_port(
     If the predecessor had only ports that nothing names, the successor may have others.
     """
     wanted = {port for port in public if port not in public_before}
-    wanted |= {port for port in (*public, *exposed) if port in open_before}
+    wanted |= {port for port in (*public, *exposed) if port in predecessor_ports}
     if closed := sorted(port for port in wanted if port not in now_open):
         return f"port {closed[0]}"
-    served, serves = (any(port.endswith("/tcp") for port in ports) for ports in (open_before, now_open))
-    served |= UNKNOWN in open_before and bool(exposed)
+    served, serves = (any(port.endswith("/tcp") for port in ports) for ports in (predecessor_ports, now_open))
+    served |= UNKNOWN in predecessor_ports and bool(exposed)
     return ANY_PORT if served and not serves and not wanted else ""

@@ -117,7 +117,7 @@ def record_health_result(row: MonitoredAttempt, *, state: str, failures: int, de
         attempt.update(health=state, **fields)
         if state == HealthState.HEALTHY:
             # An instance of an update is up only when its node has given it its names.
-            attempt.filter(up_at=None, open_before__isnull=True, current=True).update(
+            attempt.filter(up_at=None, predecessor_ports__isnull=True, current=True).update(
                 up_at=timezone.now(), early_ends=0
             )
         allocation = Allocation.objects.defer("spec").get(pk=row.allocation_id)

@@ -46,7 +46,7 @@ def select_allocation_relations(rows: QuerySet[Allocation]) -> QuerySet[Allocati
 
 def request_instances_stop(rows: QuerySet[Allocation], desired: Desired, reason: str) -> None:
     """Ask to stop or retire these allocations. Those of this site that have had no attempt end at once."""
-    rows.exclude(desired=Desired.RETIRE).update(desired=desired, desired_why=reason[:120], evicted=None)
+    rows.exclude(desired=Desired.RETIRE).update(desired=desired, desired_reason=reason[:120], evicted=None)
     local = rows.filter(node__site="").exclude(status__in=states.ALLOCATION_TERMINAL)
     instances = list(local.only("deployment_id", "node_id", "attempt", "execution_id"))
     # A node also gives up a preparation.

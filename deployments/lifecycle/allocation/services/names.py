@@ -122,7 +122,7 @@ def filter_drainable_instances(keys: Collection[str]) -> set[str]:
     wanted = Q(deployment__desired=Desired.RUN) | Q(deployment__site__gt="", deployment__failure="")
     now = timezone.now()
     rows = rows.filter(wanted, interruption=None).exclude(
-        Q(node__vacate_by__lte=now) | Q(contract__ends_at__lte=now)
+        Q(node__drain_deadline__lte=now) | Q(contract__ends_at__lte=now)
     )
     return {
         key

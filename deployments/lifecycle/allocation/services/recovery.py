@@ -92,7 +92,7 @@ def try_restart_allocation(row: Allocation, *, cause: str, failed: bool, detail:
     if deployment.stopping or row.desired != Desired.RUN or cause == Cause.RESULTS_INCOMPLETE:
         return False
     if row.desired_attempt > row.attempt:
-        schedule_next_attempt(row, row.desired_why, now, pause_s=0.0, scope=None)
+        schedule_next_attempt(row, row.desired_reason, now, pause_s=0.0, scope=None)
         wake_restarting_group(row.deployment_id)
         return True
     if not failed:
@@ -147,7 +147,7 @@ def try_restart_allocation(row: Allocation, *, cause: str, failed: bool, detail:
 def request_attempt_restart(row: Allocation, reason: str) -> None:
     """Ask for the end of an allocation's attempt, and for the next one."""
     Allocation.objects.filter(pk=row.pk).update(
-        desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_why=reason[:120]
+        desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_reason=reason[:120]
     )
     wake_nodes([(row.node_id, row.deployment_id)])
 
@@ -168,7 +168,7 @@ def schedule_next_attempt(
         status=Status.PENDING,
         attempt=row.attempt,
         execution_id=row.execution_id,
-        desired_why=reason[:120],
+        desired_reason=reason[:120],
         restart_at=now + timedelta(seconds=pause_s),
         ended_at=None,
         exit_code=None,

@@ -138,11 +138,15 @@ def _is_applicable(report: InstanceReport, row: Allocation) -> bool:
 
 
 def _store_prepared(row: Allocation, report: PreparedReport, now: datetime) -> None:
-    if report.gap and row.name not in row.in_way:
-        row.in_way, row.gap = [*row.in_way, row.name], report.gap
-    open_before = None if report.open_before is None else list(report.open_before)
+    if report.blocked_reason and row.name not in row.blocked_by:
+        row.blocked_by, row.blocked_reason = [*row.blocked_by, row.name], report.blocked_reason
+    predecessor_ports = None if report.predecessor_ports is None else list(report.predecessor_ports)
     Allocation.objects.filter(pk=row.pk).update(
-        prepared_at=now, progress="", open_before=open_before, in_way=row.in_way, gap=row.gap
+        prepared_at=now,
+        progress="",
+        predecessor_ports=predecessor_ports,
+        blocked_by=row.blocked_by,
+        blocked_reason=row.blocked_reason,
     )
     record_timeline_event(row.deployment, EventKind.ALLOCATION, f"{row} is prepared", allocation=row)
 
@@ -170,7 +174,7 @@ def _store_starts(starts: Sequence[tuple[Allocation, StartedReport]], now: datet
             restart_at=None,
             up_at=None,
             held_bytes=0,
-            notes="\n".join(report.notes),
+            warnings="\n".join(report.notes),
             image_check=image_check,
             **build_initial_health_fields(resolve_health_check(own_check, image_check)),
         )

@@ -57,7 +57,7 @@ def mark_allocations_up(
         if deployment is None:
             return False
         rows = list_up_candidates(node_id, now).filter(deployment=deployment, execution_id__in=executions)
-        if not rows.update(up_at=now, early_ends=0, open_before=None, progress=""):
+        if not rows.update(up_at=now, early_ends=0, predecessor_ports=None, progress=""):
             return False
         broadcast_deployment_change(deployment, [node_id])
     return True

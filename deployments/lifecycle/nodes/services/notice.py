@@ -34,12 +34,12 @@ class EvictionNotice:
 def _list_active_notices(node: Node, now: datetime) -> list[EvictionNotice]:
     """Return the notices that hold now, the earliest end first."""
     notices = []
-    if node.vacating:
-        until = f" until {node.vacate_by:%a %H:%M %Z}" if node.vacate_by else ""
-        whom = Q() if node.vacate_by else Q(type=AllocationType.SERVICE)
+    if node.drain_moves_services:
+        until = f" until {node.drain_deadline:%a %H:%M %Z}" if node.drain_deadline else ""
+        whom = Q() if node.drain_deadline else Q(type=AllocationType.SERVICE)
         notices.append(
             EvictionNotice(
-                whom, f"{node.name} is being drained, and its work has to leave{until}", node.vacate_by
+                whom, f"{node.name} is being drained, and its work has to leave{until}", node.drain_deadline
             )
         )
     setting = node.preferences.get(GUEST_HOURS)
@@ -70,8 +70,8 @@ def sync_eviction_notices(node: Node, now: datetime) -> set[str]:
     due = {instance.deployment_id for instance, _ in find_evictions(on_node, now)}  # a pause gives no notice
     notifiable = Allocation.objects.filter(node=node, desired__in=(*states.WANTED, states.Desired.STOP))
     for key, deployment_id, stored_text in (
-        on_node if by_instance else notifiable.exclude(must_leave="")
-    ).values_list("pk", "deployment", "must_leave"):
+        on_node if by_instance else notifiable.exclude(leave_reason="")
+    ).values_list("pk", "deployment", "leave_reason"):
         if active_notice := by_instance.get(key):
             due.add(deployment_id)
         if stored_text != (active_notice.text if active_notice else ""):
@@ -86,7 +86,7 @@ def _store_notice(
         deployment = Deployment.objects.select_for_update(no_key=True).filter(pk=deployment_id).first()
         if deployment is None:
             return
-        Allocation.objects.filter(pk=key).update(must_leave=notice.text if notice else "")
+        Allocation.objects.filter(pk=key).update(leave_reason=notice.text if notice else "")
         if notice and notice.ends_at and notice.ends_at > now:
             until = notice.ends_at.isoformat()
             if not deployment.events.filter(

@@ -52,7 +52,7 @@ def _iter_allocation_deadlines(nodes: Sequence[UUID], now: datetime) -> Iterator
     rows = Allocation.objects.filter(node__in=nodes).exclude(status__in=states.ALLOCATION_TERMINAL)
     of_whole = f"deployment__demand__{LASTS}"
     for name, attempt, created_at, started_at, own_s, desired, running_at, whole_s in rows.values_list(
-        "pk", "attempt", "created_at", "started_at", "lasts_s",
+        "pk", "attempt", "created_at", "started_at", "max_duration_s",
         "deployment__desired", "deployment__running_at", of_whole,
     ):  # fmt: skip
         if desired == states.Desired.STOP:

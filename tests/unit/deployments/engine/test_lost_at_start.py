@@ -79,7 +79,7 @@ def test_local_instances_stop_before_the_launch_is_placed_again(here: House, the
     own = Allocation.objects.get(name="two")
     world.started(own)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
-    Allocation.objects.filter(pk=own.pk).update(desired_attempt=2, desired_why="asked for by root")
+    Allocation.objects.filter(pk=own.pk).update(desired_attempt=2, desired_reason="asked for by root")
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     assert simulate_silence(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT).state == Part.State.REVERTING
     there.other.failures, there.status = [], "Failed"

@@ -127,9 +127,9 @@ def test_slow_site_is_lost_only_after_its_longer_lease_expires() -> None:
 
 def test_a_dropped_allocation_runs_until_the_whole_version_is_prepared() -> None:
     assert plan_actions(make_facts("cache:2", make_instance("mail"))) == ["ask for bids for cache"]
-    held = make_successor("cache", current=True, desired=Desired.HOLD, in_way=("mail",))
+    held = make_successor("cache", current=True, desired=Desired.HOLD, blocked_by=("mail",))
     assert plan_actions(make_facts("cache:2", make_instance("mail"), held)) == ["prepare memory.cache"]
-    prepared = make_successor("cache", current=True, prepared=True, in_way=("mail",))
+    prepared = make_successor("cache", current=True, prepared=True, blocked_by=("mail",))
     assert plan_actions(make_facts("cache:2", make_instance("mail"), prepared)) == [
         "retire post.mail",
         "remove post.mail",

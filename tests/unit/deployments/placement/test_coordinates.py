@@ -127,7 +127,7 @@ def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[House]:
 @pytest.mark.parametrize(("where", "measured"), [(SYDNEY, 0), (PARIS, 1), (None, 1)])
 def test_a_round_measures_what_light_allows(here: House, where: Coordinates | None, measured: int) -> None:
     place = {"continent": "Europe", "country": "DE", "city": "Berlin"}
-    Node.objects.update(observed={"place": place, "coordinates": list(BERLIN)})
+    Node.objects.update(observed_location={"place": place, "coordinates": list(BERLIN)})
     able(here)
     there = Provider(coordinates=where)
     with reachable(there.other):

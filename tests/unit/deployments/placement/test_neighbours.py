@@ -45,12 +45,12 @@ def standing_by(row: Deployment, canary: int = 0, **services: dict[str, Any]) ->
     deployment_advance(row.pk)
     new = {one.name: one for one in row.instances.filter(desired="standby")}
     if not canary:
-        assert (fit.fits, set(fit.gaps)) == (True, {name for one in new.values() for name in one.in_way})
+        assert (fit.fits, set(fit.gaps)) == (True, {name for one in new.values() for name in one.blocked_by})
     return new
 
 
 def ways(rows: dict[str, Allocation]) -> dict[str, tuple[list[str], str]]:
-    return {name: (row.in_way, row.gap) for name, row in rows.items()}
+    return {name: (row.blocked_by, row.blocked_reason) for name, row in rows.items()}
 
 
 def public(row: Deployment) -> dict[str, list[int]]:
@@ -64,7 +64,7 @@ def finished(row: Deployment) -> None:
     keys = set(row.allocations.values_list("pk", flat=True))
     assert set(Reservation.objects.filter(state="allocated").values_list("allocation_id", flat=True)) == keys
     assert Reservation.objects.count() == len(keys)
-    held = PortReservation.objects.filter(heir=False).values_list("port", flat=True)
+    held = PortReservation.objects.filter(is_waiting=False).values_list("port", flat=True)
     assert sorted(held) == sorted({port for ports in public(row).values() for port in ports})
 
 
@@ -98,7 +98,7 @@ def test_copies_share_their_port_while_they_come_change_and_go(port: int) -> Non
     [number] = public(row)["web-1"]
     for version, count in ((1, 3), (2, 3), (3, 2)):
         new = standing_by(row, web=service(version, ports=[port], replicas=count))
-        assert not any(one.in_way for one in new.values())
+        assert not any(one.blocked_by for one in new.values())
         finished(row)
         assert list(public(row).values()) == [[number]] * count
 
@@ -113,14 +113,14 @@ def test_a_full_node_and_a_full_quota_take_an_update() -> None:
 def test_one_service_grows_while_another_shrinks() -> None:
     row = running(a=service(cores=0.5), b=service(cores=1.5, depends_on=["a"]))
     new = standing_by(row, a=service(cores=1.5), b=service(cores=0.5, depends_on=["a"]))
-    assert new["a"].in_way == ["a", "b"]
+    assert new["a"].blocked_by == ["a", "b"]
     finished(row)
 
 
 def test_two_services_swap_their_ports() -> None:
     row = running(a=service(ports=[20_000]), b=service(ports=[20_001]))
     new = standing_by(row, a=service(ports=[20_001]), b=service(ports=[20_000]))
-    assert ("b" in new["a"].in_way, "a" in new["b"].in_way) == (True, True)
+    assert ("b" in new["a"].blocked_by, "a" in new["b"].blocked_by) == (True, True)
     finished(row)
     assert public(row) == {"a": [20_001], "b": [20_000]}
 
@@ -194,8 +194,8 @@ def test_what_a_canary_holds_back_lends_nothing() -> None:
 
 def test_an_instance_is_placed_again_if_what_it_waits_for_stays_after_all() -> None:
     row = running(a=service(cores=0.5), b=service(cores=1))
-    assert standing_by(row, a=service(cores=0.5), c=service(cores=1))["c"].in_way == ["b"]
-    assert standing_by(row, b=service(cores=1), c=service(cores=1))["c"].in_way == ["a"]
+    assert standing_by(row, a=service(cores=0.5), c=service(cores=1))["c"].blocked_by == ["b"]
+    assert standing_by(row, b=service(cores=1), c=service(cores=1))["c"].blocked_by == ["a"]
     finished(row)
 
 

@@ -470,7 +470,7 @@ def test_an_instance_waits_for_what_its_site_has_found_in_its_way(pair: Deployme
     reports(there, pair, report)
     deployment_advance(pair.pk)
     row = Allocation.objects.get(round=2)
-    assert (row.in_way, row.gap, row.desired, current("one").desired) == (
+    assert (row.blocked_by, row.blocked_reason, row.desired, current("one").desired) == (
         ["one"],
         "no room",
         "standby",

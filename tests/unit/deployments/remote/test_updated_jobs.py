@@ -52,7 +52,7 @@ def cores_used(site: Orchestrator) -> int:
 def test_two_instances_run_until_the_orchestrator_lets_the_new_one_serve(node: Node, other: Identity) -> None:
     site = running(node, other, web=service(1))
     standing_by(site, "web~1", web=service(2))
-    assert site.report()["web", 2].in_way == ()
+    assert site.report()["web", 2].blocked_by == ()
     site.wish("run", "web", number=2).send()
     played(site.job)
     assert [jobs.get_job_instance(other, ID, 1, f"here.web{mark}").round for mark in ("", "~1", "~2")] == [
@@ -90,7 +90,7 @@ def test_the_report_says_what_is_in_the_way_and_the_start_waits_for_its_end(
     site = running(node, other, web=service(1, **more))
     standing_by(site, "web~1", web=service(2, **more))
     old, new = (site.report()["web", number] for number in (1, 2))
-    assert (new.in_way, new.gap, new.ports) == (("web",), gap, old.ports)
+    assert (new.blocked_by, new.blocked_reason, new.ports) == (("web",), gap, old.ports)
     retire(site, "web").wish("run", "web", number=2, current=True).send()
     assert not site.row("web", 2).execution_id
     played(site.job)

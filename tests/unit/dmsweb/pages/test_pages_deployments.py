@@ -326,7 +326,7 @@ def test_a_restart_is_shown_with_its_reason_and_every_attempt_can_be_read(people
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
     Allocation.objects.filter(pk=row.pk).update(
-        attempt=2, early_ends=1, restart_at=timezone.now(), desired_why="oom_killed: more than 64 MiB"
+        attempt=2, early_ends=1, restart_at=timezone.now(), desired_reason="oom_killed: more than 64 MiB"
     )
     row.attempts.update(cause="oom_killed", exit_code=137, ended_at=timezone.now())
     row.attempts.create(number=2, execution_id="second", why="oom_killed: more than 64 MiB")

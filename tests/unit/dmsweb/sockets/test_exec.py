@@ -496,9 +496,9 @@ async def test_sessions_of_a_dead_process_are_ended_and_old_ones_forgotten(
     ("changes", "reason"),
     [
         ({}, "it sleeps"),
-        ({"desired": "stop", "desired_why": "asked for by bob"}, "asked for by bob"),
-        ({"desired": "retire", "must_leave": "here is being drained"}, "being drained"),
-        ({"status": "terminated", "must_leave": "here is for its owners now"}, "for its owners"),
+        ({"desired": "stop", "desired_reason": "asked for by bob"}, "asked for by bob"),
+        ({"desired": "retire", "leave_reason": "here is being drained"}, "being drained"),
+        ({"status": "terminated", "leave_reason": "here is for its owners now"}, "for its owners"),
         ({"status": "failed", "reason": "disk_limit", "detail": "it wrote 2 GiB"}, "it wrote 2 GiB"),
         ({"execution_id": "x-2"}, "it restarts"),
     ],
@@ -517,7 +517,7 @@ async def test_ssh_is_told_why_its_command_was_killed(session, monkeypatch, chan
 
 async def test_ssh_keeps_its_exit_code_while_a_drain_is_only_announced(session, monkeypatch):
     opened, played = await session.begin(Command=SSH)
-    await Allocation.objects.aupdate(must_leave="here is being drained")
+    await Allocation.objects.aupdate(leave_reason="here is being drained")
     monkeypatch.setattr(played, "wait", lambda: 137)
     played.output.put(None)
     assert await heard(opened) == {"exit": 137, "reason": ""}

@@ -73,7 +73,7 @@ def lenders(key: str) -> list[str]:
 
 
 def holders() -> dict[int, str]:
-    return dict(PortReservation.objects.filter(heir=False).values_list("port", "allocation_id"))
+    return dict(PortReservation.objects.filter(is_waiting=False).values_list("port", "allocation_id"))
 
 
 def test_successor_reserves_a_full_node_and_blocks_other_commits(node: Node, probe: StillProbe) -> None:
@@ -271,8 +271,8 @@ def test_concurrent_reservations_always_fit_and_no_port_has_two_holders(node: No
             ports = [row.port for row in rows if row.allocation_id in names]
             assert len(ports) == len(set(ports))
         assert promised.cpu_centicores == most
-        assert sorted(row.port for row in rows if not row.heir) == sorted({row.port for row in rows})
+        assert sorted(row.port for row in rows if not row.is_waiting) == sorted({row.port for row in rows})
         running = Reservation.objects.filter(state="allocated").values("allocation_id")
-        assert not PortReservation.objects.filter(heir=True, allocation_id__in=running).exists()
-        shared |= any(row.heir for row in rows)
+        assert not PortReservation.objects.filter(is_waiting=True, allocation_id__in=running).exists()
+        shared |= any(row.is_waiting for row in rows)
     assert shared

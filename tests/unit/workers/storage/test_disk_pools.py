@@ -85,7 +85,7 @@ def store_archive(job: Allocation, attempt: int, size_gib: int) -> None:
 def list_notices(job: Allocation) -> list[str]:
     """Return the lines that also reach the job's site, if that is another one."""
     job.refresh_from_db()
-    return job.notices.splitlines()
+    return job.timeline_lines.splitlines()
 
 
 def test_offer_less_volumes_and_stored_results_is_a_limit(machine: Machine) -> None:

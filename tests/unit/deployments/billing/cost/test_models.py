@@ -126,7 +126,7 @@ def test_work_has_the_notice_period_and_then_is_given_back(node, lab, machine):
         Job.objects.update(confirmed_at=timezone.now())
         for key in sync_eviction_notices(node, timezone.now()):
             deployment_advance(key)
-        return guest.row("web").must_leave, guest.row("web").desired
+        return guest.row("web").leave_reason, guest.row("web").desired
 
     assert after(HOUR + 44 * 60) == ("", "run")
     assert after(60) == (f"{contract} ends on Wed 15:00 UTC", "run")

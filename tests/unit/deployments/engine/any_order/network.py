@@ -143,7 +143,7 @@ class Network(World):
     def keeps_bid(self, deployment: str, node: Node, names: Sequence[str]) -> bool:
         return node.works and not (node.drained or node.reclaimed)
 
-    def in_way(self, deployment: Deployment, instance: Instance) -> tuple[str, ...]:
+    def blocked_by(self, deployment: Deployment, instance: Instance) -> tuple[str, ...]:
         rows = deployment.rows
         there = (
             other
@@ -176,7 +176,11 @@ class Network(World):
         """Return whether `new` must not start beside `running`."""
         if starting.rows.id != other.rows.id:
             return running.name == new.name
-        if running.machine.id == new.machine.id and running.round < new.round and running.name in new.in_way:
+        if (
+            running.machine.id == new.machine.id
+            and running.round < new.round
+            and running.name in new.blocked_by
+        ):
             return running.hash != getattr(
                 self.home.deployments[other.rows.id].rows.version.get(running.name), "hash", ""
             )

@@ -47,7 +47,7 @@ def only_a_prepared_successor_stops_what_works(step: Step) -> None:
         dropped_early = (
             instance.name not in facts.version and not facts.version.keys() - facts.held_back <= complete
         )
-        needed = any(instance.name in new.in_way and new.key in step.prepared for new in successors)
+        needed = any(instance.name in new.blocked_by and new.key in step.prepared for new in successors)
         assert has_cause(step, instance) or needed or (replaced and not dropped_early), (
             f"nothing justifies the stop of {instance.key}"
         )

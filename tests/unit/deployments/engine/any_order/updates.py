@@ -25,7 +25,7 @@ def a_start_first_service_keeps_serving(step: Step) -> None:
         others = [new for new in facts.active if not facts.is_outdated(new)]
         moves = any(new.node == instance.node and new.machine.id != instance.machine.id for new in others)
         lacks_capacity = any(
-            instance.name in new.in_way or (new.name == instance.name and facts.is_on_legacy_site(new))
+            instance.name in new.blocked_by or (new.name == instance.name and facts.is_on_legacy_site(new))
             for new in others
         )
         if not (

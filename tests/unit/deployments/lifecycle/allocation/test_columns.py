@@ -5,7 +5,7 @@ from __future__ import annotations
 from importlib import import_module
 
 import pytest
-from django.apps import apps
+from django.db.migrations.loader import MigrationLoader
 
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.services.health import load_health_check_specs
@@ -35,16 +35,17 @@ def row() -> Allocation:
 def test_the_spec_holds_only_the_workload(row: Allocation) -> None:
     assert row.spec == row.deployment.ensemble["V1"]["allocations"]["one"]
     assert (row.parsed_spec.max_runtime_s, row.resources.ram_bytes) == (3600, 256 << 20)
-    assert row.lasts_s is not None and row.lasts_s >= 3600
+    assert row.max_duration_s is not None and row.max_duration_s >= 3600
     assert row.bindings == (PortBinding(row.ports[0]["public"], 80),)
 
 
 def test_an_upgrade_keeps_what_a_node_had_added_to_the_spec(row: Allocation) -> None:
     before = row.spec | {"granted": row.granted, "image_healthcheck": CHECK, "lasts_s": 7.0}
-    Allocation.objects.update(spec=before, granted={}, lasts_s=None)
+    Allocation.objects.update(spec=before, granted={}, max_duration_s=None)
+    apps = MigrationLoader(None).project_state(("deployments", "0052_columns_from_spec")).apps
     MIGRATION.split(apps, None)
     after = Allocation.objects.get()
-    assert (after.spec, after.resources, after.lasts_s) == (row.spec, row.resources, 7.0)
+    assert (after.spec, after.resources, after.max_duration_s) == (row.spec, row.resources, 7.0)
     assert load_health_check_specs([row.pk])[row.pk].exec == ("true",)
     MIGRATION.join(apps, None)
     assert Allocation.objects.get().spec == before

@@ -94,7 +94,7 @@ def test_a_withdrawn_allowance_ends_at_the_next_start() -> None:
     assert starts_with_default(deployment)
     given.delete()
     assert not starts_with_default(deployment)
-    assert "default_rights is withdrawn" in deployment.allocations.get().notices
+    assert "default_rights is withdrawn" in deployment.allocations.get().timeline_lines
 
 
 def test_a_deployment_of_an_earlier_release_stays_tight_until_its_next_version() -> None:

@@ -89,7 +89,7 @@ def test_a_balancer_changes_its_ports_only_when_the_successor_takes_over():
 
 
 @pytest.mark.parametrize(
-    ("now_open", "public", "exposed", "open_before", "public_before", "awaited"),
+    ("now_open", "public", "exposed", "predecessor_ports", "public_before", "awaited"),
     [
         ("", "", "80/tcp", readiness.UNKNOWN, "", readiness.ANY_PORT),
         ("", "", "", readiness.UNKNOWN, "", ""),
@@ -104,13 +104,13 @@ def test_a_balancer_changes_its_ports_only_when_the_successor_takes_over():
     ],
 )
 def test_only_ports_that_are_meant_to_be_open_are_awaited(
-    now_open, public, exposed, open_before, public_before, awaited
+    now_open, public, exposed, predecessor_ports, public_before, awaited
 ):
     found = readiness.describe_awaited_port(
         now_open.split(),
         public=public.split(),
         exposed=exposed.split(),
-        open_before=open_before.split(),
+        predecessor_ports=predecessor_ports.split(),
         public_before=public_before.split(),
     )
     assert found == awaited

@@ -119,7 +119,7 @@ def test_one_that_stays_down_is_said_while_the_others_run() -> None:
 
 def test_a_restart_by_hand_is_no_early_end() -> None:
     deployment = begun(web=service())
-    Allocation.objects.update(desired_attempt=F("attempt") + 1, desired_why="asked for by alice")
+    Allocation.objects.update(desired_attempt=F("attempt") + 1, desired_reason="asked for by alice")
     assert world.ended(deployment.allocations.get(), "stopped")
     assert deployment_advance(deployment.pk) == states.RUNNING
     restart(deployment)

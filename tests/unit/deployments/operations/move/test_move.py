@@ -359,7 +359,7 @@ def test_work_without_another_place_runs_until_its_notice_ends(here: Node) -> No
     played(row)
     played(row)
     assert places(row) == {"db": here, "web": here} and state(row) == ("Running", "undone")
-    Node.objects.filter(pk=here.pk).update(vacate_by=now)
+    Node.objects.filter(pk=here.pk).update(drain_deadline=now)
     played(row)
     assert places(row) == {} and volumes() == {here}
     clear_node_draining(here, actor="")
