@@ -343,7 +343,18 @@ class EventSerializer(serializers.ModelSerializer[DeploymentEvent]):
 
     class Meta:
         model = DeploymentEvent
-        fields = ("id", "at", "deployment_id", "allocation_id", "actor", "kind", "text", "data")
+        fields = (
+            "id",
+            "at",
+            "deployment_id",
+            "allocation_id",
+            "actor",
+            "kind",
+            "text",
+            "code",
+            "fields",
+            "data",
+        )
 
 
 class DeploymentViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Deployment]):

@@ -11,6 +11,7 @@ class DeploymentsConfig(AppConfig):
 
     def ready(self) -> None:
         """Register everything that this package adds to lower packages."""
+        from capabilities.rules.statements import register_statements
         from deployments.engine.freed_resources import on_resources_freed
         from deployments.monitoring import tracing
         from deployments.monitoring.metrics import collect_deployment_metrics
@@ -21,6 +22,7 @@ class DeploymentsConfig(AppConfig):
         from node.machine.signals import capacity_freed
         from node.status.metrics import SOURCES
 
+        register_statements("deployments.statements")
         load_behaviors("deployments")
         register_watches()
         tracing.register_tracing()

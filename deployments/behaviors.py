@@ -327,7 +327,7 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
         ],
         events=[
             dict(row) | {"at": row["at"].isoformat()}
-            for row in deployment.events.values("at", "actor", "kind", "text", "data")
+            for row in deployment.events.values("at", "actor", "kind", "text", "code", "fields", "data")
         ],
         logs=logs,
         usage=_load_usage(call, allocations) if request.include_usage else None,

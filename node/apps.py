@@ -13,6 +13,7 @@ class NodeConfig(AppConfig):
         """Register the node's behaviors, and what happens after a revocation and with the first known site."""
         from django.db.models.signals import post_save
 
+        from capabilities.rules.statements import register_statements
         from capabilities.token.revocations import add_revocation_listener
         from node.actors.registry import load_behaviors
         from node.models import Peer
@@ -20,6 +21,7 @@ class NodeConfig(AppConfig):
         from node.peers.services.outgoing import enqueue_revocations
         from node.peers.services.revocations import schedule_revocation_gossip
 
+        register_statements("node.statements")
         load_behaviors("node")
         add_revocation_listener(enqueue_revocations)
         add_revocation_listener(schedule_revocation_gossip)

@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded, RecordedRows
 from capabilities.models import Identity
+from capabilities.statement_columns import StatedEvent
 from node.actors.models import IdempotentRequest as IdempotentRequest
 from node.allowance.models import Allowance as Allowance
 from node.backup.models import BackupRepository as BackupRepository
@@ -407,21 +408,17 @@ class ForeignContainer(models.Model):
         return self.name
 
 
-class NodeEvent(models.Model):
+class NodeEvent(StatedEvent):
     """One event on a node's timeline."""
 
     node = models.ForeignKey(Node, on_delete=models.CASCADE, related_name="events")
     at = models.DateTimeField(default=timezone.now)
     actor = models.CharField(max_length=160, blank=True, help_text="DID, empty for the node itself.")
     kind = models.CharField(max_length=40)
-    text = models.TextField()
     data = models.JSONField(default=dict, blank=True)
 
     class Meta:
         indexes = [models.Index(fields=["node", "-at"], name="node_event_newest")]
-
-    def __str__(self) -> str:
-        return self.text
 
 
 class LoggerSettings(Recorded):

@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
+from capabilities.statement_columns import StatedEvent
 from deployments.models.allocation import (
     Allocation,
 )
@@ -389,7 +390,7 @@ class Deployment(Recorded):
         return self.running_at is not None and self.status in states.LAUNCHED
 
 
-class DeploymentEvent(models.Model):
+class DeploymentEvent(StatedEvent):
     """One event on a deployment's timeline. Every status change adds one."""
 
     deployment = models.ForeignKey(Deployment, on_delete=models.CASCADE, related_name="events")
@@ -399,7 +400,6 @@ class DeploymentEvent(models.Model):
     at = models.DateTimeField(default=timezone.now)
     actor = models.CharField(max_length=160, blank=True, help_text="DID, empty for the node itself.")
     kind = models.CharField(max_length=40, help_text="status, bid, commit, allocation, progress, shutdown")
-    text = models.TextField()
     data = models.JSONField(default=dict, blank=True)
     # These may be null, so that SQLite adds them without copying the table.
     news = models.CharField(  # noqa: DJ001
@@ -417,6 +417,3 @@ class DeploymentEvent(models.Model):
             models.Index(fields=["at", "id"], name="deployment_events_newest"),
             models.Index(fields=["id"], condition=models.Q(untold=True), name="deployment_events_untold"),
         ]
-
-    def __str__(self) -> str:
-        return self.text

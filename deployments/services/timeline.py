@@ -11,6 +11,8 @@ from typing import Any
 
 from django.db.models import QuerySet
 
+from capabilities.rules.statements import PlainText, Statement
+from capabilities.statement_columns import build_event_columns
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules import states
 from deployments.rules.events import TEXT_MAX, EventKind, News
@@ -25,7 +27,7 @@ _event_batch: ContextVar[list[DeploymentEvent] | None] = ContextVar("timeline", 
 def record_timeline_event(
     deployment: Deployment,
     kind: EventKind,
-    text: str,
+    statement: Statement | str,
     *,
     allocation: Allocation | None = None,
     actor: str = "",
@@ -39,7 +41,7 @@ def record_timeline_event(
         deployment=deployment,
         allocation=allocation,
         kind=kind,
-        text=text,
+        **build_event_columns(PlainText(statement) if isinstance(statement, str) else statement),
         actor=actor,
         data=data,
         news=news,

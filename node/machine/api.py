@@ -234,7 +234,7 @@ class NodeEventSerializer(serializers.ModelSerializer[NodeEvent]):
 
     class Meta:
         model = NodeEvent
-        fields = ("id", "at", "node", "actor", "kind", "text", "data")
+        fields = ("id", "at", "node", "actor", "kind", "text", "code", "fields", "data")
 
 
 class NodeViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Node]):

@@ -11,6 +11,8 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
+from capabilities.rules.statements import PlainText, Statement
+from capabilities.statement_columns import build_event_columns
 from node.alarm.services import notify_if_disk_full
 from node.machine.rules.hardware import HardwareFacts, MachineUsage, UsageDocument
 from node.models import ForeignContainer, Node, NodeEvent, UsageSample
@@ -118,9 +120,12 @@ def record_usage_sample(node: Node) -> UsageSample:
     return sample
 
 
-def record_node_event(node: Node, kind: str, text: str, actor: str = "", **data: Any) -> NodeEvent:
+def record_node_event(
+    node: Node, kind: str, statement: Statement | str, actor: str = "", **data: Any
+) -> NodeEvent:
     """Write a line of the node's timeline; `actor` is a DID, empty for the node itself."""
-    event = NodeEvent.objects.create(node=node, kind=kind, text=text, actor=actor, data=data)
+    columns = build_event_columns(PlainText(statement) if isinstance(statement, str) else statement)
+    event = NodeEvent.objects.create(node=node, kind=kind, actor=actor, data=data, **columns)
     publish_live_update(f"node.{node.pk}")
     return event
 

@@ -1,0 +1,181 @@
+"""Events and reasons as a code with typed fields.
+
+Each kind of statement is a class that writes its own sentence, in the words of the pages. Decisions read the class and
+its fields, never the sentence. The classes are in the packages `deployments.statements` and `node.statements`.
+
+A field is a `str`, `int`, `float`, `bool`, `datetime`, enum, frozen dataclass or statement, a `tuple[X, ...]` of one of
+these, or `X | None`.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import importlib
+import pkgutil
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from enum import Enum
+from functools import cache
+from types import NoneType, UnionType
+from typing import (
+    Any,
+    ClassVar,
+    TypeAlias,
+    TypedDict,
+    TypeVar,
+    dataclass_transform,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+JsonValue: TypeAlias = "str | int | float | bool | list[JsonValue] | dict[str, JsonValue] | None"
+StatementT = TypeVar("StatementT", bound="Statement")
+
+
+class StatementDocument(TypedDict):
+    """A statement in a JSON column, a response or a message to another site."""
+
+    code: str
+    fields: dict[str, JsonValue]
+
+
+class Statement(ABC):
+    """Something that has happened, or the reason of a state. Declare a kind with `@statement`."""
+
+    code: ClassVar[str]
+
+    @abstractmethod
+    def describe(self) -> str:
+        """Return the sentence, without a capital letter or a full stop, so that another can contain it."""
+
+    def __str__(self) -> str:
+        return self.describe()
+
+    def dump(self) -> StatementDocument:
+        """Return the code and the fields as JSON values."""
+        return {"code": self.code, "fields": _dump_fields(self)}
+
+    def list_texts(self) -> list[str]:
+        """Return the names and other texts in the fields, at any depth."""
+        return list(_find_texts(self))
+
+
+STATEMENT_TYPES: dict[str, type[Statement]] = {}
+
+
+@dataclass_transform(frozen_default=True)
+def statement(code: str) -> Callable[[type[StatementT]], type[StatementT]]:
+    """Make a class a frozen dataclass, and register it under a code.
+
+    Programs and other sites read codes and fields. So neither is renamed once released, and a new field has a default.
+    """
+
+    def register(statement_type: type[StatementT]) -> type[StatementT]:
+        if code in STATEMENT_TYPES:
+            raise ValueError(f"{statement_type} and {STATEMENT_TYPES[code]} have the same code: {code}")
+        statement_type.code = code
+        STATEMENT_TYPES[code] = statement_type
+        return dataclasses.dataclass(frozen=True)(statement_type)
+
+    return register
+
+
+@statement("text")
+class PlainText(Statement):
+    """Text that has no code: from a person, a program, a refusal, or an earlier release."""
+
+    text: str
+
+    def describe(self) -> str:
+        return self.text
+
+
+def register_statements(package_name: str) -> None:
+    """Import the modules of a package of statements, so that a process can load what any other has stored."""
+    for module in pkgutil.iter_modules(importlib.import_module(package_name).__path__):
+        importlib.import_module(f"{package_name}.{module.name}")
+
+
+def load_statement(code: object, fields: object, text: str) -> Statement:
+    """Return the statement of a row or a message.
+
+    Earlier releases have no codes, and later ones may have codes that this one lacks. Their `text` is used as it is.
+    """
+    try:
+        loaded: Statement = _load_value(Statement, {"code": code, "fields": fields})
+    except (TypeError, ValueError, RecursionError):
+        return PlainText(text)
+    return loaded
+
+
+def _dump_fields(instance: Any) -> dict[str, JsonValue]:
+    return {field.name: _dump_value(getattr(instance, field.name)) for field in dataclasses.fields(instance)}
+
+
+def _dump_value(value: object) -> JsonValue:
+    match value:
+        case Statement():
+            return {"code": value.code, "fields": _dump_fields(value)}
+        case Enum():
+            return _dump_value(value.value)
+        case datetime():
+            return value.isoformat()
+        case tuple():
+            return [_dump_value(item) for item in value]
+        case str() | int() | float() | None:
+            return value
+    return _dump_fields(value)
+
+
+def _load_value(expected: Any, value: object) -> Any:
+    """Return a JSON value as the expected type. Raise `TypeError` or `ValueError` if it does not fit."""
+    if isinstance(expected, UnionType):
+        (present,) = (option for option in get_args(expected) if option is not NoneType)
+        return None if value is None else _load_value(present, value)
+    if get_origin(expected) is tuple:
+        return tuple(_load_value(get_args(expected)[0], item) for item in _require_type(value, list))
+    if issubclass(expected, Statement):
+        document = _require_type(value, dict)
+        statement_type = STATEMENT_TYPES.get(document.get("code"))
+        if statement_type is None or not issubclass(statement_type, expected):
+            raise ValueError(f"no code of {expected.__name__}: {document.get('code')!r}")
+        return _load_fields(statement_type, document.get("fields"))
+    if dataclasses.is_dataclass(expected):
+        return _load_fields(expected, value)
+    if issubclass(expected, Enum):
+        return expected(value)
+    if expected is datetime:
+        return datetime.fromisoformat(_require_type(value, str))
+    return _require_type(value, (int, float) if expected is float else expected)
+
+
+def _load_fields(dataclass_type: Any, values: object) -> Any:
+    """Build a dataclass from the fields that it knows. A later release may have added others."""
+    field_types = _resolve_field_types(dataclass_type)
+    known = {name: value for name, value in _require_type(values, dict).items() if name in field_types}
+    return dataclass_type(**{name: _load_value(field_types[name], value) for name, value in known.items()})
+
+
+@cache
+def _resolve_field_types(dataclass_type: Any) -> dict[str, Any]:
+    hints = get_type_hints(dataclass_type)
+    return {field.name: hints[field.name] for field in dataclasses.fields(dataclass_type)}
+
+
+def _require_type(value: object, expected: type | tuple[type, ...]) -> Any:
+    if not isinstance(value, expected):
+        raise TypeError(f"expected {expected}, got {value!r}")
+    return value
+
+
+def _find_texts(value: object) -> Iterator[str]:
+    if isinstance(value, str) and not isinstance(value, Enum):
+        yield value
+    elif isinstance(value, tuple):
+        for item in value:
+            yield from _find_texts(item)
+    elif dataclasses.is_dataclass(value):
+        for field in dataclasses.fields(value):
+            yield from _find_texts(getattr(value, field.name))

@@ -1,0 +1,1 @@
+"""The events and reasons of deployments, with one module for each topic."""

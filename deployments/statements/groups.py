@@ -1,0 +1,16 @@
+"""Names the groups of a deployment (its ensemble nodes) in sentences."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+# `run`, templates and compose files give their only group one of these names. No person has chosen them.
+GENERATED_GROUP_NAMES: Final = frozenset({"here", "node1"})
+
+
+def format_group_names(groups: Collection[str]) -> str:
+    """Return the names of groups for a sentence, or "the workload" for the one that has a generated name."""
+    if len(groups) == 1 and GENERATED_GROUP_NAMES.issuperset(groups):
+        return "the workload"
+    return ", ".join(groups)

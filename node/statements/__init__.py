@@ -1,0 +1,1 @@
+"""The events of machines and other sites, with one module for each topic."""
