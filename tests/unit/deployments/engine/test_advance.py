@@ -253,7 +253,7 @@ def test_stop_or_deadline_releases_all_reservations_in_each_phase(
     assert not deployment.allocations.exclude(status="terminated").exists()
 
 
-def test_invalid_and_forbidden_ensembles_are_refused_before_a_row_exists() -> None:
+def test_invalid_and_forbidden_ensembles_are_refused_without_creating_a_deployment() -> None:
     node, owner = world.make_node(), world.make_owner()
     with pytest.raises(Refusal) as invalid:
         world.submit(node, owner, world.ensemble({"one": world.allocation(type=None)}))

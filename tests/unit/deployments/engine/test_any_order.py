@@ -476,7 +476,7 @@ def _log_step(step: Step) -> None:
     ],
 )
 @pytest.mark.parametrize("machine", [AnyOrder, AmidChanges, AmidMoves, AmidEvictions, AmidGpuFaults])
-def test_the_engine_keeps_its_rules_in_any_order(
+def test_engine_invariants_hold_for_random_event_orders(
     machine: type[AnyOrder], count: int, random_seed: int
 ) -> None:
     tried = settings(max_examples=count, stateful_step_count=20, suppress_health_check=list(HealthCheck))

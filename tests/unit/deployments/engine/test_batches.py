@@ -121,7 +121,7 @@ def test_a_deployment_that_cannot_advance_does_not_fail_its_batch(node):
     assert Deployment.objects.get(pk=good).status == states.RUNNING
 
 
-def test_each_report_has_a_receipt_of_its_own(node):
+def test_each_report_in_a_batch_gets_its_own_receipt(node):
     advance_deployments(submit_deployments(node, [0.1, 0.1]))
     twice, expired, *_ = rows = list(Allocation.objects.all())
     report_started([twice])

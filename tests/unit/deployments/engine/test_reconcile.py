@@ -78,7 +78,7 @@ def plan_actions(facts: DeploymentFacts) -> list[str]:
     return [f"{action.verb} {action.subject}".strip() for action in reconcile(facts, NOW).actions]
 
 
-def test_a_changed_allocation_runs_until_its_successor_is_prepared() -> None:
+def test_changed_allocation_runs_until_its_successor_is_prepared() -> None:
     assert plan_actions(make_facts("mail:2 db:1", make_instance("mail"), make_instance("db"))) == [
         "ask for bids for mail"
     ]
@@ -110,7 +110,7 @@ def test_a_launch_waits_for_a_late_bid_until_its_deadline() -> None:
     assert reconcile(replace(facts, bidding=RoundFailed(("post",), ())), NOW).expected.failure
 
 
-def test_a_site_does_not_count_its_own_stall_as_the_silence_of_a_provider() -> None:
+def test_stalled_orchestrator_does_not_mark_providers_as_silent() -> None:
     facts, later = make_facts("mail:1", make_instance("mail", machine=THERE)), NOW + timedelta(minutes=5)
     assert list(mark_silent_sites_lost(facts, later))
     assert not list(mark_silent_sites_lost(replace(facts, awake_at=later - timedelta(seconds=5)), later))

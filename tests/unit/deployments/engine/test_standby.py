@@ -89,7 +89,7 @@ def test_standby_is_prepared_on_another_machine_and_reserves_capacity(three: Thr
     assert f"{other.name} bids for a standby of here" in timeline(deployment)
 
 
-def test_the_manifest_names_standbys_as_the_original_does(three: Three) -> None:
+def test_manifest_names_standbys_as_the_original_dms_does(three: Three) -> None:
     deployment = start_shop(three[0])
     manifest = build_deployment_manifest(deployment)
     roles = {
@@ -140,7 +140,7 @@ def test_standby_takes_over_without_bids_after_the_lease_of_the_primary_expires(
     )
 
 
-def test_a_primary_that_is_lost_without_a_standby_does_not_wait_for_its_peer(three: Three) -> None:
+def test_primary_lost_without_a_standby_is_redeployed_on_another_machine(three: Three) -> None:
     mark_node_draining(three[2], reason="a new disk", actor="", now=timezone.now())
     deployment = start_shop(three[0], peer=three[1].peer_id)
     Node.objects.update(draining_at=None)

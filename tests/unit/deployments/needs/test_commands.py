@@ -56,7 +56,7 @@ UNCHECKED = {
 }
 
 
-def test_each_changing_behavior_is_checked_or_has_a_reason():
+def test_each_mutating_behavior_checks_waiting_work_or_is_exempt_with_a_reason():
     changing = {entry.path for entry in REGISTRY if entry.changes and not entry.path.startswith("/test/")}
     decided = [*AT_RISK, *(f"/dms/{path}" for paths in UNCHECKED.values() for path in paths.split())]
     assert changing - set(decided) == set(), "add it to deployments/needs/commands.py, or give a reason here"

@@ -64,7 +64,9 @@ def schedule(site, allocation, **fields):
     site.ask(site.alice, "schedule/set", When="@daily", Name="nightly", Ensemble=ensemble, **fields)
 
 
-def test_commands_name_a_sleeper_and_change_nothing_when_declined(site, django_capture_on_commit_callbacks):
+def test_commands_warn_about_a_sleeping_deployment_and_change_nothing_if_declined(
+    site, django_capture_on_commit_callbacks
+):
     run(site.admin, "allowance/give", Allowance="privileged", For=["alice"])
     site.ask(site.alice, "secret/set", Name="KEY", Secret="a value")
     lab = service(cores=1.5)
@@ -167,7 +169,7 @@ def test_work_of_others_is_only_counted(site):
     ]
 
 
-def test_unnamed_volume_of_a_sleeper(site):
+def test_deleting_an_unnamed_volume_warns_about_its_sleeping_deployment(site):
     deployment = fall_asleep(running(site))
     origin = {"deployment_name": "lab", "deployment_key": deployment.pk, "allocation_name": "lab"}
     Volume.objects.create(
@@ -188,7 +190,7 @@ def test_stopping_a_predecessor_names_jobs_that_need_its_success(site):
     ]
 
 
-def test_scheduled_command_needs_its_deployment(site):
+def test_stopping_or_deleting_a_deployment_warns_about_its_scheduled_command(site):
     shop = running(site, tree(db=service(), web=service(depends_on=["db"])), name="shop")
     command = {"ID": "shop", "Service": "web", "Command": ["tidy"]}
     site.ask(site.alice, "schedule/set", When="@daily", Name="tidy", OneOff=command)

@@ -65,13 +65,13 @@ def test_a_site_that_stops_answering_keeps_its_figures_but_takes_no_work(browser
     assert "Figures of" in page.text and f"?on={there.peer_id}" not in page.text
 
 
-def test_filters_leave_machines_out_and_nonsense_filters_nothing(browser):
+def test_filters_hide_machines_and_invalid_filters_are_ignored(browser):
     assert not any(site.did for site in sites(browser, "?ask&no_charge=1"))
     assert sites(browser, "?gpu=1") == sites(browser, "?cores=9999") == []
     assert len(sites(browser, "?cores=many")) == 2
 
 
-def test_deploy_here_holds_for_a_form_and_for_a_compose_file(browser, there):
+def test_deploy_here_pins_the_machine_for_a_form_and_a_compose_file(browser, there):
     assert browser.get(f"/deployments/new/?template=jupyterlab&on={there.peer_id}").context["asked"].pinned
     form = {"source": "services: {web: {image: nginx}}", "on": there.peer_id, "accept": there.other.did}
     assert browser.post("/deployments/new/", form).status_code == 302
@@ -81,7 +81,7 @@ def test_deploy_here_holds_for_a_form_and_for_a_compose_file(browser, there):
     ] == [there.peer_id]
 
 
-def test_a_bid_counts_a_gpu_as_free_only_while_nobody_holds_a_part():
+def test_bid_counts_a_gpu_as_free_only_if_entirely_unused():
     whole, half = (Gpu(1, "NVIDIA", "L4", vram_bytes=size) for size in (24, 12))
     idle = Gpu(0, "NVIDIA", "L4", vram_bytes=24)
     kinds = count_gpu_kinds(find_gpu_states((idle, whole), (GpuUse(idle), GpuUse(whole)), held=[half]))
@@ -89,6 +89,6 @@ def test_a_bid_counts_a_gpu_as_free_only_while_nobody_holds_a_part():
     assert BidTerms.parse(BidTerms(gpus=kinds).document()).gpus == kinds
 
 
-def test_home_fetches_the_sums_apart_and_they_count_lent_machines(browser, there):
+def test_home_page_loads_totals_separately_and_includes_lent_machines(browser, there):
     assert "being asked" in browser.get("/").text and there.told == []
     assert "on one machine" in browser.get("/free/").text and there.told == ["request"]

@@ -62,7 +62,7 @@ def accepted_by(lab, paper):
     return paper.signed(lab.other.key).with_act(lab.other.key, Deed.ACCEPT, timezone.now())
 
 
-def test_both_sites_sign_the_same_bytes_and_the_contract_runs_its_course(node, lab, machine):
+def test_contract_signed_by_both_sites_passes_through_all_states(node, lab, machine):
     start = timezone.now() + timedelta(days=1)
     row = create(node, duration={"start_date": start, "end_date": start + timedelta(days=2)})
     assert (state(row), row.untold, row.paper.parties) == ("PROPOSED", True, (lab.did, node.identity.did))
@@ -79,7 +79,7 @@ def test_both_sites_sign_the_same_bytes_and_the_contract_runs_its_course(node, l
     assert events == ["PROPOSE", "ACCEPTED", "ACTIVATE", "COMPLETE", "SETTLE"]
 
 
-def test_a_contract_with_charges_is_settled_only_when_they_are_paid(lab, machine):
+def test_contract_with_charges_is_settled_only_after_payment(lab, machine):
     row = lab.contract()
     guest = lab.guest("web", contract=row)
     guest.run("web")
@@ -100,13 +100,13 @@ def test_a_contract_with_charges_is_settled_only_when_they_are_paid(lab, machine
     assert settled()
 
 
-def test_only_the_allowed_changes_of_state_exist():
+def test_invalid_contract_state_transition_is_refused():
     for before, event in itertools.product(ContractState, ContractEvent):
         if (before, event) not in TRANSITIONS:
             assert refused(require_contract_transition, before, event).code == "contract_state"
 
 
-def test_each_site_can_take_only_the_steps_that_are_open_to_it(node, lab, machine):
+def test_each_site_can_take_only_the_actions_allowed_for_its_role(node, lab, machine):
     now = timezone.now()
     assert "lab has to accept it" in refused(contracts.accept_contract, create(node).did, now).detail
     firm = lab.contract(termination_option={"allowed": False})
@@ -130,14 +130,14 @@ def test_a_declined_or_outdated_proposal_cannot_be_accepted(lab, machine):
     assert refused(contracts.accept_contract, outdated.contract_did, timezone.now()).code == "contract_state"
 
 
-def test_an_altered_contract_is_refused_by_name(lab):
+def test_altered_contract_is_refused_as_altered(lab):
     paper = lab.proposal()
     paper.terms.payment_details.fee_per_time_unit = "0.01"
     assert refused(lab.sends, paper).code == "contract_altered"
     assert not Contract.objects.exists()
 
 
-def test_a_forged_contract_is_refused_by_name(node, lab):
+def test_forged_contract_is_refused_as_forged(node, lab):
     ours = create(node).paper
     cheaper = ours.model_copy(deep=True)
     cheaper.terms.payment_details.fee_per_time_unit = "99"
@@ -156,7 +156,7 @@ def test_a_forged_contract_is_refused_by_name(node, lab):
     assert Contract.objects.get().paper == ours
 
 
-def test_a_notice_of_one_contract_does_not_end_another(lab):
+def test_termination_notice_of_one_contract_cannot_end_another(lab):
     first, second = lab.contract().paper, lab.contract().paper
     notice = first.with_act(lab.other.key, Deed.TERMINATE, timezone.now()).acts[-1]
     assert (
@@ -165,7 +165,7 @@ def test_a_notice_of_one_contract_does_not_end_another(lab):
     )
 
 
-def test_a_replayed_contract_is_refused_by_name_and_revives_nothing(node, lab, machine):
+def test_replayed_contract_is_refused_and_does_not_revive_an_ended_one(node, lab, machine):
     row = lab.contract()
     running = row.paper
     third = Partner(node, Other(name="third"))
@@ -181,7 +181,7 @@ def test_a_replayed_contract_is_refused_by_name_and_revives_nothing(node, lab, m
     assert refused(lab.sends, late).code == "contract_replayed"
 
 
-def test_a_copy_that_arrives_twice_changes_nothing(lab):
+def test_receiving_a_contract_twice_changes_nothing(lab):
     paper = lab.proposal()
     lab.sends(paper)
     lab.sends(paper)
@@ -195,7 +195,7 @@ def test_a_site_that_was_restored_gets_its_contract_back(lab):
     assert state(Contract.objects.get()) == "ACTIVE"
 
 
-def test_a_withdrawal_wins_against_an_acceptance_that_crosses_it(node, lab):
+def test_withdrawal_wins_over_a_concurrent_acceptance(node, lab):
     ours = create(node)
     contracts.terminate_contract(ours.did, timezone.now())
     assert refused(lab.sends, accepted_by(lab, ours.paper)).code == "contract_replayed"
@@ -206,7 +206,7 @@ def test_a_withdrawal_wins_against_an_acceptance_that_crosses_it(node, lab):
     assert state(ours) == state(row) == "TERMINATED"
 
 
-def test_a_site_cannot_withdraw_what_it_knows_to_be_accepted(lab):
+def test_site_cannot_withdraw_a_proposal_it_knows_was_accepted(lab):
     row = lab.contract(termination_option={"allowed": False})
     proposal = row.paper.model_copy(update={"signatures": row.paper.signatures[:1], "acts": []})
     assert (
@@ -216,7 +216,7 @@ def test_a_site_cannot_withdraw_what_it_knows_to_be_accepted(lab):
     assert state(row) == "ACTIVE"
 
 
-def test_a_site_cannot_heap_up_proposals(lab):
+def test_number_of_open_proposals_per_site_is_limited(lab):
     for _ in range(contracts.PROPOSALS_A_DAY):
         lab.sends(lab.proposal())
     assert refused(lab.sends, lab.proposal()).code == "too_many_contracts"
@@ -236,12 +236,12 @@ def test_a_site_cannot_heap_up_proposals(lab):
         ),
     ],
 )
-def test_a_field_without_an_effect_is_refused_by_name(node, lab, changes, path):
+def test_unsupported_contract_field_is_refused_with_its_path(node, lab, changes, path):
     refusal = refused(lambda: create(node, **changes))
     assert (refusal.code, [one.path for one in refusal.reasons]) == ("contract_unsupported", [path])
 
 
-def test_the_form_of_the_original_is_taken(node, lab):
+def test_contract_in_the_format_of_the_original_dms_is_accepted(node, lab):
     row = create(
         node,
         participants={"provider": {"uri": node.identity.did}, "requestor": {"uri": lab.did}},
@@ -258,7 +258,7 @@ def test_the_form_of_the_original_is_taken(node, lab):
     assert terms.resource_configuration.words == "2.5 cores, 1 GiB of memory"
 
 
-def test_faulty_terms_name_each_field(node, lab):
+def test_invalid_terms_are_refused_with_each_bad_field(node, lab):
     payment = {"payment_model": "periodic", "fee_per_deployment": "1", "pricing_currency": "EUR"}
     refusal = refused(lambda: create(node, payment_details=payment, duration={"end_date": timezone.now()}))
     assert [one.path.rpartition(".")[2] for one in refusal.reasons] == [
@@ -276,7 +276,7 @@ def test_a_site_of_an_earlier_release_gets_no_proposal(node, lab):
     assert refused(create, node).code == "earlier_release"
 
 
-def test_any_timing_of_the_acts_gives_only_allowed_changes_of_state(lab):
+def test_any_timing_of_actions_gives_only_valid_state_transitions(lab):
     begin, key = timezone.now(), lab.other.key
     moments = st.integers(-5, 40).map(lambda number: begin + timedelta(seconds=number))
 
@@ -295,7 +295,7 @@ def test_any_timing_of_the_acts_gives_only_allowed_changes_of_state(lab):
     check()
 
 
-def test_no_changed_member_of_a_copy_passes(lab):
+def test_contract_with_any_changed_field_is_rejected(lab):
     document = lab.contract(notice_s=5, contract_terms="ä <b>").paper.wire()
 
     def places(value, path=()):
@@ -329,7 +329,7 @@ def test_no_changed_member_of_a_copy_passes(lab):
     check()
 
 
-def test_the_parties_may_have_the_name_that_the_original_gives_them(node, lab):
+def test_participants_field_name_of_the_original_dms_is_accepted(node, lab):
     asked = {
         "contract_participants": {"provider": {"uri": lab.did}, "requestor": {"uri": ""}},
         "resource_configuration": {"cpu": {"cores": 2, "clock_speed": 0}},

@@ -21,7 +21,7 @@ def against(guest, *names):
     return [(one["check"], one["passing"]) for one in Bid.objects.latest("pk").reasons]
 
 
-def test_a_provider_that_demands_a_contract_says_so(lab):
+def test_provider_that_requires_a_contract_declines_bids_without_one(lab):
     least = {"amount": "5", "currency": "EUR"}
     Node.objects.update(preferences={"require_contracts_for_deployment": True})
     assert against(lab.guest("web"), "web") == [("preferences.require_contracts_for_deployment", "")]
@@ -39,7 +39,7 @@ def test_a_provider_does_not_bid_under_a_contract_that_is_unsigned_ended_or_anot
     assert found == ["contract_unsigned", "contract_ended", "contract_foreign"]
 
 
-def test_a_contract_is_used_up_by_all_its_work_together(lab):
+def test_contract_limits_apply_to_the_sum_of_all_its_work(lab):
     contract = lab.contract(**ONE_CORE)
     first = lab.guest("web", "db", contract=contract)
     first.run("web", "db")
@@ -49,7 +49,7 @@ def test_a_contract_is_used_up_by_all_its_work_together(lab):
     assert against(lab.guest("fit", contract=contract), "fit") == []
 
 
-def test_an_update_fits_into_the_room_of_what_it_replaces(lab):
+def test_update_may_reuse_the_contract_capacity_of_the_replaced_instance(lab):
     guest = lab.guest("web", "db", contract=lab.contract(**ONE_CORE))
     guest.run("web", "db")
     guest.bid(2, "web", Outdated={"Instances": ["web~1"], "Back": False})
@@ -57,7 +57,7 @@ def test_an_update_fits_into_the_room_of_what_it_replaces(lab):
     assert guest.row("web", 2).contract_id
 
 
-def test_two_bids_cannot_both_commit_the_last_room(lab):
+def test_two_bids_cannot_both_commit_the_last_contract_capacity(lab):
     contract = lab.contract(**ONE_CORE)
     guests = [lab.guest("web", "db", contract=contract) for _ in range(2)]
     for guest in guests:
@@ -67,7 +67,7 @@ def test_two_bids_cannot_both_commit_the_last_room(lab):
         guests[1].wish("hold", "web", "db").send()
 
 
-def test_a_bid_does_not_outlast_its_contract(lab):
+def test_bid_cannot_be_committed_after_its_contract_ends(lab):
     contract = lab.contract()
     guest = lab.guest("web", contract=contract)
     guest.bid(1, "web")

@@ -49,7 +49,7 @@ def test_an_instance_costs_its_resources_and_its_share_of_the_fixed_amount(node,
     assert so_far() == (5 * HOUR, "1.305 EUR")
 
 
-def test_a_later_change_of_rates_touches_neither_a_bid_nor_what_runs(node, lab, guest, machine):
+def test_later_rate_change_affects_neither_bids_nor_running_instances(node, lab, guest, machine):
     other = lab.guest("late")
     other.bid(1, "late")
     asks(node, "100 EUR per core")
@@ -60,7 +60,7 @@ def test_a_later_change_of_rates_touches_neither_a_bid_nor_what_runs(node, lab, 
     assert so_far() == (2 * HOUR, "1.2 EUR")
 
 
-def test_work_of_the_sites_own_people_is_not_charged(node, machine):
+def test_work_of_local_users_is_not_charged(node, machine):
     asks(node, "1 EUR")
     own = world.submit(node, world.make_owner(), world.ensemble({"web": world.allocation("service")}))
     deployment_advance(own.pk)
@@ -68,7 +68,7 @@ def test_work_of_the_sites_own_people_is_not_charged(node, machine):
     assert not Charge.objects.exists()
 
 
-def test_an_end_that_is_noticed_late_counts_from_the_time_of_the_engine(guest, machine):
+def test_late_detected_exit_is_charged_until_the_engines_exit_time(guest, machine):
     ended = timezone.now() + timedelta(minutes=10)
     guest.wish("stop", "web").send()
     machine.passes(5 * HOUR)
@@ -76,7 +76,7 @@ def test_an_end_that_is_noticed_late_counts_from_the_time_of_the_engine(guest, m
     assert so_far() == (600, "0.1 EUR")
 
 
-def test_a_restart_after_a_crash_goes_on_in_the_same_span(guest, machine):
+def test_restart_after_a_crash_continues_the_same_charge(guest, machine):
     machine.passes(100)
     ends(guest, "web", ExecutionEnd(Cause.EXIT_CODE, exit_code=1, at=timezone.now()))
     machine.passes(2)
@@ -118,7 +118,7 @@ def test_a_lost_node_charges_until_its_last_sample(guest, machine):
     assert so_far()[0] == HOUR
 
 
-def test_no_statement_counts_the_time_in_which_a_node_stays_lost(lab, guest, machine):
+def test_statement_excludes_the_time_while_a_node_is_lost(lab, guest, machine):
     machine.passes(HOUR)
     AllocationSample.objects.create(allocation=guest.row("web"), at=timezone.now())
     machine.goes_to(2027, 3, 31)
@@ -132,7 +132,7 @@ def test_no_statement_counts_the_time_in_which_a_node_stays_lost(lab, guest, mac
 
 
 @pytest.mark.parametrize("step", [-DAY, -5, 5, 400 * DAY])
-def test_a_clock_that_is_set_does_not_change_the_length_of_a_span(guest, machine, step):
+def test_clock_change_does_not_change_the_charged_duration(guest, machine, step):
     machine.passes(100)
     machine.is_off_by(step)
     machine.passes(100)
@@ -140,7 +140,7 @@ def test_a_clock_that_is_set_does_not_change_the_length_of_a_span(guest, machine
     assert Charge.objects.get().span.seconds == 200
 
 
-def test_a_span_never_begins_in_a_period_that_is_signed(lab, guest, machine):
+def test_charge_never_begins_in_an_already_signed_period(lab, guest, machine):
     machine.passes(100)
     guest.stop("web")
     machine.goes_to(2027, 4, 1, 0, 5)
@@ -152,7 +152,7 @@ def test_a_span_never_begins_in_a_period_that_is_signed(lab, guest, machine):
     assert Charge.objects.latest("number").span == (march.end, march.end + 60)
 
 
-def test_a_span_of_a_clock_that_was_years_ahead_comes_back_to_the_present_month(node, lab, guest, machine):
+def test_charge_dated_years_ahead_is_moved_back_to_the_current_month(node, lab, guest, machine):
     guest.stop("web")
     machine.is_off_by(1_000 * DAY)
     start_metering(guest.row("web"), timezone.now(), timezone.now())
@@ -182,7 +182,7 @@ def test_an_update_charges_the_old_and_the_new_instance_for_their_own_times(node
     assert [(key, end and end - start) for key, _, start, end in told] == [("web~2", None), ("web~1", 3_660)]
 
 
-def test_what_has_run_since_before_an_upgrade_is_counted_from_then_on_without_a_price(node, guest, machine):
+def test_instance_from_before_an_upgrade_is_metered_from_then_on_without_price(node, guest, machine):
     Charge.objects.all().delete()
     Allocation.objects.update(tariff=None)
     machine.passes(HOUR)
@@ -192,7 +192,7 @@ def test_what_has_run_since_before_an_upgrade_is_counted_from_then_on_without_a_
     assert so_far() == (60, "")
 
 
-def test_the_meter_outlives_the_deployment(guest, machine):
+def test_charges_survive_deletion_of_the_deployment(guest, machine):
     machine.passes(HOUR)
     guest.stop("web")
     respond_with_job_report(guest.key, timezone.now())
@@ -202,7 +202,7 @@ def test_the_meter_outlives_the_deployment(guest, machine):
     assert so_far() == (HOUR, "0.6 EUR")
 
 
-def test_a_provider_has_a_name_only_if_the_other_site_tells_it(lab):
+def test_charge_has_a_person_name_only_if_the_requesting_site_sends_it(lab):
     for told in ({}, {"person_name": "ada"}):
         guest = lab.guest("web")
         guest.hold("web", person="0123456789abcdef", **told)
@@ -215,7 +215,7 @@ def test_a_provider_has_a_name_only_if_the_other_site_tells_it(lab):
 
 
 @pytest.mark.parametrize(("rate", "cost"), [("0.03 EUR per GiB-month", "0.07 EUR"), ("free", "")])
-def test_a_volume_that_stays_costs_the_rate_of_the_bid_for_each_begun_gib(node, lab, machine, rate, cost):
+def test_retained_volume_is_charged_the_bid_rate_per_started_gib(node, lab, machine, rate, cost):
     asks(node, rate)
     guest = lab.guest("web")
     guest.run("web")

@@ -66,7 +66,7 @@ MODELS = {
 
 
 @pytest.mark.parametrize("model", MODELS)
-def test_a_model_charges_what_the_manual_says_and_the_bid_has_its_price(node, lab, machine, model):
+def test_each_payment_model_gives_the_documented_charge_and_bid_price(node, lab, machine, model):
     fees, cost, an_hour = MODELS[model]
     Node.objects.update(price={"amount": "99", "currency": "USD"})
     contract = lab.contract({"payment_model": model} | fees)
@@ -101,7 +101,7 @@ def test_rent_is_divided_between_months_by_the_second(lab, machine):
 
 
 @pytest.mark.parametrize("by_us", [True, False])
-def test_rent_goes_on_until_the_end_of_the_notice(lab, machine, by_us):
+def test_rent_continues_until_the_end_of_the_notice_period(lab, machine, by_us):
     contract = lab.contract(RENT, notice_s=7 * DAY)
     machine.passes(3 * DAY + 6 * HOUR)
     if by_us:
@@ -114,7 +114,7 @@ def test_rent_goes_on_until_the_end_of_the_notice(lab, machine, by_us):
     assert lab.claim() is None
 
 
-def test_work_has_the_notice_period_and_then_is_given_back(node, lab, machine):
+def test_work_runs_through_the_notice_period_and_is_then_stopped(node, lab, machine):
     contract = lab.contract(notice_s=2 * HOUR)
     guest = lab.guest("web", contract=contract)
     guest.run("web")

@@ -70,7 +70,7 @@ def refused(here, **root):
     return caught.value
 
 
-def test_it_counts_the_reported_spans_at_the_price_of_its_own_copy_of_the_bid(machine, here, there):
+def test_requestor_prices_reported_usage_from_its_own_copy_of_the_bid(machine, here, there):
     there.price = "0.36"
     deployment, begin = running(here, there), to_epoch_second(timezone.now())
     there.price = "100"
@@ -82,7 +82,7 @@ def test_it_counts_the_reported_spans_at_the_price_of_its_own_copy_of_the_bid(ma
     }
 
 
-def test_rates_cannot_charge_more_than_the_price_that_the_bid_has_shown(machine, here, there):
+def test_charge_cannot_exceed_the_price_shown_in_the_bid(machine, here, there):
     there.price, there.terms = "0.36", {"rates": {"amount": "0", "currency": "EUR", "core": "500"}}
     running(here, there)
     machine.passes(HOUR)
@@ -97,12 +97,12 @@ def test_a_provider_cannot_report_more_time_than_has_passed(machine, here, there
     assert HOUR <= so_far()[0] <= HOUR + 120
 
 
-def test_a_provider_cannot_fill_the_table_with_spans(machine, here, there):
+def test_number_of_usage_spans_reported_by_a_provider_is_limited(machine, here, there):
     tells(there, running(here, there), *[(to_epoch_second(timezone.now()),) * 2] * 5_000)
     assert Charge.objects.count() == 100
 
 
-def test_an_instance_that_it_has_not_placed_costs_nothing(machine, here, there):
+def test_reported_instance_that_was_never_placed_costs_nothing(machine, here, there):
     deployment = running(here, there)
     Charge.objects.all().delete()
     reports(
@@ -111,7 +111,7 @@ def test_an_instance_that_it_has_not_placed_costs_nothing(machine, here, there):
     assert not Charge.objects.exists()
 
 
-def test_a_lost_site_is_counted_until_it_is_given_up_and_then_as_it_reports(machine, here, there):
+def test_lost_site_is_metered_until_given_up_and_corrected_by_its_report(machine, here, there):
     deployment, begin = (
         running(here, there, spec={"failure_recovery": "redeploy"}),
         to_epoch_second(timezone.now()),
@@ -125,7 +125,7 @@ def test_a_lost_site_is_counted_until_it_is_given_up_and_then_as_it_reports(mach
 
 
 @pytest.mark.parametrize("release", [WHOLE])
-def test_a_site_of_an_earlier_release_is_counted_from_its_starts_and_ends(machine, here, there):
+def test_site_of_an_earlier_release_is_metered_from_its_starts_and_ends(machine, here, there):
     there.price = "0.36"
     deployment = running(here, there)
     machine.passes(2 * HOUR)
@@ -154,7 +154,7 @@ def test_a_volume_on_a_provider_costs_the_rate_of_the_bid(machine, here, there):
 
 
 @pytest.mark.parametrize("told", [True, False])
-def test_a_persons_name_goes_only_to_a_site_that_is_to_get_names(machine, here, there, told):
+def test_person_name_is_sent_only_to_sites_configured_to_receive_names(machine, here, there, told):
     Peer.objects.update(gets_names=told)
     running(here, there)
     assert there.committed.get("PersonName") == ("root" if told else None)
@@ -214,7 +214,7 @@ def test_an_ensemble_is_refused_before_anything_runs_unless_its_contract_covers_
     )
 
 
-def test_work_is_told_of_a_notice_and_comes_home_at_the_end(machine, here, there, lab):
+def test_work_is_notified_of_contract_termination_and_moves_back_at_the_end(machine, here, there, lab):
     take_work(here)
     contract = lab.contract(provides=True, notice_s=10)
     there.terms = {"contract": contract.did}
@@ -232,7 +232,7 @@ def test_work_is_told_of_a_notice_and_comes_home_at_the_end(machine, here, there
 
 
 @pytest.mark.parametrize(("minutes", "bids"), [(15, False), (16, True)])
-def test_work_does_not_come_home_just_before_its_next_contract_begins(
+def test_work_does_not_move_back_just_before_its_next_contract_begins(
     machine, here, there, lab, minutes, bids
 ):
     start = timezone.now() + timedelta(minutes=minutes)
@@ -244,12 +244,12 @@ def test_work_does_not_come_home_just_before_its_next_contract_begins(
     ) is bids
 
 
-def test_a_compose_file_names_its_contracts_below_x_dms():
+def test_compose_file_names_contracts_under_x_dms():
     text = "x-dms: {contracts: {main: {did: 'did:contract:ab'}}}\nservices: {web: {image: nginx}}"
     assert translate_compose(text).ensemble.contracts["main"].did == "did:contract:ab"
 
 
-def test_a_copy_is_sent_again_until_it_has_arrived(machine, here, there, lab):
+def test_contract_is_resent_until_it_is_delivered(machine, here, there, lab):
     contract = lab.contract(provides=True, notice_s=10 * DAY)
     contracts.terminate_contract(contract.did, timezone.now())
     there.other.answer, there.other.failures = lambda envelope: {}, [Unreachable("connect", "nobody listens")]
@@ -288,7 +288,7 @@ def test_a_budget_warns_once_at_80_percent_and_starts_nothing_new_at_100(machine
     assert submitted(here)
 
 
-def test_with_a_used_up_budget_work_goes_on_and_may_change_but_not_grow(machine, here, there):
+def test_exhausted_budget_lets_work_continue_and_change_but_not_grow(machine, here, there):
     deployment = running(here, there)
     budgets.set_budget(here.root, Money.parse("0 EUR"))
 
@@ -309,7 +309,7 @@ def test_with_a_used_up_budget_work_goes_on_and_may_change_but_not_grow(machine,
 
 
 @pytest.mark.parametrize("held_by", ["rule", "peer", "restore"])
-def test_a_used_up_budget_lets_work_start_that_cannot_leave_the_site(machine, here, there, held_by):
+def test_exhausted_budget_still_allows_work_that_stays_on_this_site(machine, here, there, held_by):
     take_work(here)
     budgets.set_budget(here.root, Money.parse("0 EUR"))
     if held_by == "rule":
@@ -323,7 +323,7 @@ def test_a_used_up_budget_lets_work_start_that_cannot_leave_the_site(machine, he
     assert row.status == states.RUNNING
 
 
-def test_a_used_up_budget_refuses_standbys_of_work_that_begins_on_this_site(machine, here, there):
+def test_exhausted_budget_refuses_standbys_of_work_that_starts_on_this_site(machine, here, there):
     budgets.set_budget(here.root, Money.parse("0 EUR"))
     nodes = {"n": {"allocations": ["one"], "peer": here.node.peer_id, "redundancy": 1}}
     with pytest.raises(Refusal, match="the budget is used up"):
@@ -342,7 +342,7 @@ def test_the_budget_of_a_team_counts_for_all_its_members(machine, here, there):
     assert world.submit(here.node, here.root, tree)
 
 
-def test_with_a_used_up_budget_no_version_takes_work_to_another_site(machine, here, there):
+def test_exhausted_budget_stops_an_update_from_moving_work_to_another_site(machine, here, there):
     take_work(here)
 
     def version(peer):

@@ -79,7 +79,7 @@ def month(node, **asked):
     return cost_list(Call(node.identity, node, timezone.now()), CostsRequest(month="2027-03", **asked))
 
 
-def test_a_total_below_one_cent_reads_the_same_after_the_signing(lab, machine):
+def test_total_below_one_cent_is_unchanged_by_signing(lab, machine):
     charged(lab.did, BEGIN, 7, "0.05").save()
     machine.goes_to(2027, 4, 1, 1)
     (before,) = month(lab.node).sites
@@ -90,7 +90,7 @@ def test_a_total_below_one_cent_reads_the_same_after_the_signing(lab, machine):
     assert (after.given, after.balance) == (before.given, before.balance)
 
 
-def test_both_sites_sign_the_month_after_its_end(lab, machine):
+def test_both_sites_sign_the_monthly_statement_after_the_month_ends(lab, machine):
     charged(lab.did, BEGIN, 30 * DAY, "0.10").save()
     machine.goes_to(2027, 3, 31, 23, 59)
     assert lab.claim() is None
@@ -106,7 +106,7 @@ def test_both_sites_sign_the_month_after_its_end(lab, machine):
     )
 
 
-def test_a_difference_is_shown_with_its_lines_and_the_smaller_amount_counts(node, lab, claim):
+def test_disputed_lines_are_shown_and_the_smaller_amount_applies(node, lab, claim):
     row = lab.signs(claim, web=(HOUR, "1"), db=(4 * HOUR, "4"))
     assert (row.differences, row.totals[0]["amount"]) == (2, "4.00")
     assert {one.name: one.settled.amount for one in row.paper.statement.lines} == {
@@ -117,7 +117,7 @@ def test_a_difference_is_shown_with_its_lines_and_the_smaller_amount_counts(node
     assert (site.given.amounts[0].amount, site.balance[0].amount, site.signed) == ("4.00", "4.00", True)
 
 
-def test_a_requestor_signs_no_more_than_its_own_meter_has(lab, machine):
+def test_requestor_signs_no_more_than_it_metered_itself(lab, machine):
     for name, hours in (("web", 2), ("forgotten", 5)):
         charged(lab.did, BEGIN, hours * HOUR, given=False, subject=name, person_name="alice").save()
     machine.goes_to(2027, 4, 1, 1)
@@ -139,7 +139,7 @@ def test_a_requestor_waits_for_the_end_of_the_period_and_for_its_reports(node, l
     lab.sends(claimed(lab, web=1))
 
 
-def test_a_provider_waits_until_it_has_seen_what_ran_at_the_end(lab, machine):
+def test_provider_waits_for_usage_data_up_to_the_period_end(lab, machine):
     guest = lab.guest("web")
     guest.run("web")
     machine.passes(HOUR)
@@ -156,7 +156,7 @@ def test_a_provider_waits_until_it_has_seen_what_ran_at_the_end(lab, machine):
     assert (rest.start, rest.seconds) == (to_epoch_second(BEGIN) + HOUR, 515 * HOUR)
 
 
-def test_nothing_is_drawn_up_by_a_clock_that_no_site_has_confirmed(lab, machine):
+def test_no_statement_is_created_while_no_site_has_confirmed_the_clock(lab, machine):
     charged(lab.did, BEGIN, HOUR).save()
     lab.is_heard()
     machine.is_off_by(100 * DAY)
@@ -174,7 +174,7 @@ def test_a_site_of_an_earlier_release_gets_no_statement(lab, machine):
     )
 
 
-def test_an_altered_statement_is_refused_by_name(lab, claim):
+def test_altered_statement_is_refused_as_altered(lab, claim):
     body = claim.paper.statement
     fewer = body.model_copy(update={"lines": body.lines[:1]}).with_requestor_readings({})
     cheaper = body.with_requestor_readings(
@@ -191,7 +191,7 @@ def test_an_altered_statement_is_refused_by_name(lab, claim):
     assert Statement.objects.get().paper == claim.paper
 
 
-def test_a_forged_statement_is_refused_by_name(lab, claim):
+def test_forged_statement_is_refused_as_forged(lab, claim):
     answer = SignedStatement.from_body(claim.paper.statement.with_requestor_readings({}))
     ours_reused = answer.signed(lab.other.key).model_copy(deep=True)
     ours_reused.signatures += claim.paper.signatures
@@ -208,7 +208,7 @@ def test_a_forged_statement_is_refused_by_name(lab, claim):
         assert refused(lab.sends, paper).code == "statement_forged"
 
 
-def test_a_replayed_statement_is_refused_by_name(node, lab, machine):
+def test_replayed_statement_is_refused_as_replayed(node, lab, machine):
     machine.goes_to(2027, 4, 1, 1)
     first = claimed(lab, web=1)
     lab.sends(first)
@@ -220,7 +220,7 @@ def test_a_replayed_statement_is_refused_by_name(node, lab, machine):
     assert Statement.objects.get().paper == signed
 
 
-def test_a_provider_that_was_restored_takes_the_statement_that_it_had_signed(lab, claim, machine):
+def test_restored_provider_accepts_the_statement_it_signed_earlier(lab, claim, machine):
     signed = lab.signs(claim).paper
     Statement.objects.all().delete()
     Charge.objects.filter(name="db").delete()
@@ -230,7 +230,7 @@ def test_a_provider_that_was_restored_takes_the_statement_that_it_had_signed(lab
 
 
 @pytest.mark.parametrize("marked_here", [True, False])
-def test_one_site_marks_it_as_paid_and_the_other_confirms(lab, claim, marked_here):
+def test_one_site_marks_a_statement_paid_and_the_other_confirms(lab, claim, marked_here):
     now = timezone.now()
     assert "not signed" in refused(statements.mark_statement_paid, claim.pk, "early", now).detail
     row = lab.signs(claim)
@@ -246,7 +246,7 @@ def test_one_site_marks_it_as_paid_and_the_other_confirms(lab, claim, marked_her
     assert (paper.standing, paper.find_act(Deed.PAY).reference) == ("paid", "=1+1")
 
 
-def test_a_signed_statement_outlives_the_meter_and_is_verified_without_a_site(
+def test_signed_statement_outlives_its_charges_and_verifies_offline(
     node, lab, claim, machine, tmp_path, capsys
 ):
     lab.signs(claim)
@@ -290,7 +290,7 @@ def test_the_largest_statement_fits_into_a_message(lab, machine):
     assert size * 4 / 3 < NUMBERS.envelope_max_bytes
 
 
-def test_a_site_counts_as_heard_again_after_the_clock_was_set_back(lab, machine):
+def test_statement_is_still_created_after_the_clock_was_set_back(lab, machine):
     charged(lab.did, BEGIN, HOUR).save()
     for wrong in (400 * DAY, 30 * DAY):
         machine.is_off_by(wrong)

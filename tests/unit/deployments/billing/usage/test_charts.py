@@ -49,7 +49,7 @@ HOUR_MS = 3_600_000
         ("disk", 35.2, False, "35 GiB-hours"),
     ],
 )
-def test_an_amount_has_the_unit_that_people_say(name: str, value: float, now: bool, text: str) -> None:
+def test_usage_figure_is_formatted_in_a_readable_unit(name: str, value: float, now: bool, text: str) -> None:
     assert format_usage_figure(name, value, now=now) == text
 
 
@@ -58,7 +58,7 @@ def test_a_resource_that_nobody_has_reserved_gets_no_chart() -> None:
     assert list_reserved_resources([]) == {}
 
 
-def test_a_bar_says_what_is_used_of_what_is_reserved() -> None:
+def test_usage_bar_shows_used_against_reserved_amount() -> None:
     lines = [
         Line("", "ann", UsageAmounts(HOUR_MS // 2, HOUR_MS)),
         Line("", "ben", UsageAmounts(0, 4 * HOUR_MS)),
@@ -75,7 +75,7 @@ def test_a_week_has_each_day_once_although_the_clocks_change() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_columns_stay_inside_the_chart_and_leave_nobody_out(seed: int) -> None:
+def test_chart_columns_stay_in_bounds_and_include_every_user(seed: int) -> None:
     chance = random.Random(seed)
     period = chance.choice([Period.DAY, Period.WEEK, Period.MONTH])
     steps, lines = list_chart_steps(period, NOW, UTC), []
@@ -95,7 +95,7 @@ def test_columns_stay_inside_the_chart_and_leave_nobody_out(seed: int) -> None:
 
 
 @pytest.mark.django_db
-def test_the_days_of_a_course_are_those_of_the_viewer(site: Site) -> None:
+def test_chart_days_use_the_time_zone_of_the_viewer(site: Site) -> None:
     running(site, site.alice)
     now, zone = BEGAN + timedelta(minutes=90), ZoneInfo("Pacific/Pago_Pago")  # its day begins at 11:00 UTC
     for _ in ("from samples", "from stored hours"):

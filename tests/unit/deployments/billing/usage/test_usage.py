@@ -48,7 +48,7 @@ def cpu_s(lines) -> list[int]:
     return [round(line.amounts.cpu_ms / 1_000) for line in lines]
 
 
-def test_hours_are_counted_once_and_the_rest_when_somebody_asks(site: Site) -> None:
+def test_full_hours_are_stored_once_and_the_current_hour_is_computed_on_request(site: Site) -> None:
     running(site, site.alice)
     now = BEGAN + timedelta(minutes=90)
     assert cpu_s(list_usage(site.alice, By.PERSON, Period.DAY, now)) == [89 * 60]
@@ -64,14 +64,14 @@ def test_hours_are_counted_once_and_the_rest_when_somebody_asks(site: Site) -> N
     assert list_usage(site.alice, By.PERSON, Period.DAY, now + timedelta(days=3)) == []
 
 
-def test_a_first_sample_after_the_hour_counts_from_the_start(site: Site) -> None:
+def test_first_sample_after_an_hour_boundary_counts_from_the_instance_start(site: Site) -> None:
     row, hour = running(site, site.alice), BEGAN + timedelta(minutes=30)
     AllocationAttempt.objects.filter(allocation=row).update(started_at=hour - timedelta(seconds=5))
     AllocationSample.objects.filter(at__lt=hour).delete()
     assert cpu_s(list_usage(site.alice, By.PERSON, Period.DAY, hour + timedelta(minutes=60))) == [89 * 60]
 
 
-def test_what_a_deleted_deployment_has_used_stays(site: Site) -> None:
+def test_usage_of_a_deleted_deployment_is_kept(site: Site) -> None:
     row = running(site, site.alice)
     assert world.ended(row, "completed")
     deployment_advance(row.deployment_id)
@@ -99,7 +99,7 @@ def test_a_person_sees_their_own_usage_and_an_administrator_everybodys(site: Sit
         assert answer.wire()["Total"] == lines
 
 
-def test_the_jobs_of_other_sites_are_lines_of_their_own(site: Site) -> None:
+def test_jobs_of_other_sites_get_separate_usage_rows(site: Site) -> None:
     lab = ensure_peer_identity("did:key:zLab", lambda _: "lab")
     running(site, lab)
     for who in (site.alice, site.bob):

@@ -83,7 +83,7 @@ def measure(allocation: Allocation, now: datetime, turns: int = 3) -> None:
         )
 
 
-def test_the_newest_figures(site: Site) -> None:
+def test_stats_return_the_newest_sample_of_each_allocation(site: Site) -> None:
     allocation = site.running(site.alice)
     measure(allocation, timezone.now())
     answer = site.ask(site.alice, EnsembleID=allocation.deployment_id)
@@ -100,7 +100,7 @@ def test_the_newest_figures(site: Site) -> None:
     assert "history" not in one
 
 
-def test_a_worker_that_is_away_tells_nothing_and_neither_does_what_has_ended(site: Site) -> None:
+def test_no_figures_are_returned_for_an_absent_worker_or_ended_allocation(site: Site) -> None:
     allocation = site.running(site.alice)
     measure(allocation, timezone.now() - timedelta(minutes=2))
     (one,) = site.ask(site.alice, EnsembleID="first")["Allocations"]
@@ -111,7 +111,7 @@ def test_a_worker_that_is_away_tells_nothing_and_neither_does_what_has_ended(sit
     assert (one["status"], one["cpu_percent"]) == ("completed", None)
 
 
-def test_history_in_steps(site: Site) -> None:
+def test_history_is_aggregated_in_steps(site: Site) -> None:
     allocation = site.running(site.alice)
     now = timezone.now()
     measure(allocation, now, turns=31)
@@ -132,7 +132,7 @@ def test_history_in_steps(site: Site) -> None:
     assert len(one["history"]["at"]) == 1
 
 
-def test_everything_that_runs_of_the_caller_s(site: Site) -> None:
+def test_stats_list_all_running_allocations_visible_to_the_caller(site: Site) -> None:
     mine, theirs = site.running(site.alice), site.running(site.bob, "second")
     assert [one["id"] for one in site.ask(site.alice)["Allocations"]] == [mine.pk]
     both = site.ask(site.admin)
@@ -141,7 +141,7 @@ def test_everything_that_runs_of_the_caller_s(site: Site) -> None:
     assert len(site.ask(site.admin, Limit=1, Offset=1)["Allocations"]) == 1
 
 
-def test_a_stranger_gets_what_does_not_exist(site: Site) -> None:
+def test_unauthorized_user_gets_not_found(site: Site) -> None:
     allocation = site.running(site.alice)
     measure(allocation, timezone.now())
     with pytest.raises(Refusal) as refused:
@@ -159,7 +159,9 @@ def test_a_stranger_gets_what_does_not_exist(site: Site) -> None:
         ({"EnsembleID": "", "AllocationName": "one"}, "unique only within a deployment"),
     ],
 )
-def test_what_cannot_be_is_refused_with_the_reason(site: Site, payload: dict[str, Any], said: str) -> None:
+def test_invalid_stats_request_is_refused_with_a_reason(
+    site: Site, payload: dict[str, Any], said: str
+) -> None:
     site.running(site.alice)
     with pytest.raises(Refusal, match=said) as refused:
         site.ask(site.alice, **({"EnsembleID": "first"} | payload))
@@ -173,7 +175,7 @@ def test_too_many_samples_for_one_answer_are_refused(site: Site, monkeypatch: py
         site.ask(site.alice, EnsembleID="first", Step=10)
 
 
-def test_the_number_of_queries_does_not_grow(
+def test_query_count_does_not_grow_with_the_number_of_allocations(
     site: Site, django_assert_max_num_queries: Any, django_assert_num_queries: Any
 ) -> None:
     first = site.running(site.alice)
@@ -197,7 +199,7 @@ def test_samples_of_an_allocation_that_has_just_been_deleted_are_left_out(site: 
 
 
 @pytest.mark.long
-def test_thirty_days_stay_bounded(site: Site) -> None:
+def test_stored_samples_stay_bounded_over_thirty_days(site: Site) -> None:
     allocation = site.running(site.alice)
     start = timezone.now() - timedelta(days=30)
     before: datetime | None = None

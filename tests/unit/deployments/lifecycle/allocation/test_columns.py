@@ -32,14 +32,14 @@ def row() -> Allocation:
     return deployment.allocations.get()
 
 
-def test_the_spec_holds_only_the_workload(row: Allocation) -> None:
+def test_allocation_spec_holds_only_the_workload(row: Allocation) -> None:
     assert row.spec == row.deployment.ensemble["V1"]["allocations"]["one"]
     assert (row.parsed_spec.max_runtime_s, row.resources.ram_bytes) == (3600, 256 << 20)
     assert row.max_duration_s is not None and row.max_duration_s >= 3600
     assert row.bindings == (PortBinding(row.ports[0]["public"], 80),)
 
 
-def test_an_upgrade_keeps_what_a_node_had_added_to_the_spec(row: Allocation) -> None:
+def test_migration_keeps_the_values_that_a_node_added_to_the_spec(row: Allocation) -> None:
     before = row.spec | {"granted": row.granted, "image_healthcheck": CHECK, "lasts_s": 7.0}
     Allocation.objects.update(spec=before, granted={}, max_duration_s=None)
     apps = MigrationLoader(None).project_state(("deployments", "0052_columns_from_spec")).apps

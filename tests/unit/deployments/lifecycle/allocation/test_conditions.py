@@ -68,7 +68,7 @@ def test_each_allocation_starts_when_its_own_condition_holds() -> None:
 
 
 @pytest.mark.django_db
-def test_the_conditions_hold_after_a_restart_of_the_engine() -> None:
+def test_dependency_conditions_still_apply_after_an_engine_restart() -> None:
     deployment = running()
     for row in deployment.allocations.all():
         world.ended(row, "engine_restarted", 255)
@@ -81,7 +81,7 @@ def test_the_conditions_hold_after_a_restart_of_the_engine() -> None:
 
 
 @pytest.mark.django_db
-def test_an_allocation_stops_after_those_that_wait_for_it() -> None:
+def test_allocation_stops_after_its_dependents() -> None:
     deployment = running()
     request_deployment_stop(deployment, "asked for")
     deployment_advance(deployment.pk)
@@ -94,7 +94,7 @@ def test_an_allocation_stops_after_those_that_wait_for_it() -> None:
 
 
 @pytest.mark.django_db
-def test_an_update_starts_what_an_unhealthy_successor_needs() -> None:
+def test_update_starts_the_dependencies_of_a_successor_that_is_not_yet_healthy() -> None:
     def version(number: int) -> dict[str, dict[str, Any]]:
         return {
             "db": service(number, healthcheck=CHECK if number > 1 else None),
@@ -108,7 +108,7 @@ def test_an_update_starts_what_an_unhealthy_successor_needs() -> None:
 
 
 @pytest.mark.django_db
-def test_a_one_off_needs_only_the_conditions_of_its_service() -> None:
+def test_one_off_command_requires_only_the_conditions_of_its_service() -> None:
     deployment = cluster()
     ensemble, rows = world.parse_or_refuse(deployment.ensemble)[0], list(deployment.allocations.all())
     _require_dependencies_ready(
@@ -130,7 +130,7 @@ def test_a_one_off_needs_only_the_conditions_of_its_service() -> None:
         (["db"], "wait_for", "must be a map"),
     ],
 )
-def test_a_wrong_condition_is_named_with_its_place(given: object, path: str, said: str) -> None:
+def test_invalid_condition_is_reported_with_its_path(given: object, path: str, said: str) -> None:
     tree = world.ensemble({"db": world.allocation("service"), "web": world.allocation(wait_for=given)})
     (error,) = parse_ensemble(json.dumps(tree)).errors
     assert (error.path, said in error.message) == (f"allocations.web.{path}", True), error
@@ -141,7 +141,7 @@ def test_a_wrong_condition_is_named_with_its_place(given: object, path: str, sai
     ["depends_on: [db]", "links: ['db:sql']", "volumes_from: ['db:ro']"]
     + [f"{key}: 'service:db'" for key in ("network_mode", "ipc", "pid")],
 )
-def test_a_member_that_uses_another_service_waits_for_the_start_of_its_copies(member: str) -> None:
+def test_service_that_uses_another_waits_for_all_its_replicas_to_start(member: str) -> None:
     done = translate_compose(
         f"services:\n  db: {{image: a, scale: 2, profiles: [p]}}\n  web: {{image: a, {member}}}"
     )
@@ -157,7 +157,7 @@ def test_a_member_that_uses_another_service_waits_for_the_start_of_its_copies(me
         ("healthcheck: {test: x}", "started", True),
     ],
 )
-def test_an_earlier_release_is_asked_unless_it_would_wait_longer(
+def test_earlier_release_is_asked_to_bid_unless_it_would_wait_longer(
     db: str, condition: str, later: bool
 ) -> None:
     web = f"{{image: a, depends_on: {{db: {{condition: service_{condition}}}}}}}"
@@ -168,7 +168,7 @@ def test_an_earlier_release_is_asked_unless_it_would_wait_longer(
     assert (earlier["depends_on"], "wait_for" in earlier) == (["db"], False)
 
 
-def test_a_condition_replaces_no_instance() -> None:
+def test_changing_only_a_wait_condition_replaces_no_instance() -> None:
     def hash_with(**more: Any) -> str:
         tree = world.ensemble({"db": world.allocation("service"), "web": world.allocation("service", **more)})
         return build_desired_allocations(world.parse_or_refuse(tree)[0])["web"].hash

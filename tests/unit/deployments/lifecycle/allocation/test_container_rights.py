@@ -66,14 +66,14 @@ def told(node: Node, owner: Identity, deployment: Deployment) -> list[list[str]]
     return [[one.hint.partition("to run: ")[2] for one in warnings] for warnings in found]
 
 
-def test_people_of_the_site_get_default_rights_without_a_warning() -> None:
+def test_local_users_get_default_rights_without_a_warning() -> None:
     node, owner = world.make_node(), world.make_owner()
     deployment = placed(node, owner)
     assert starts_with_default(deployment)
     assert told(node, owner, deployment) == [[], [], []]
 
 
-def test_a_tight_node_names_the_allowance_before_and_after_the_placement() -> None:
+def test_node_with_tight_rights_names_the_allowance_before_and_after_placement() -> None:
     node, owner = tightened(world.make_node()), world.make_owner()
     deployment = placed(node, owner)
     assert not starts_with_default(deployment)
@@ -142,6 +142,6 @@ def test_a_guest_is_warned_unless_the_other_site_promises_default_rights(
 
 
 @pytest.mark.parametrize("value", ["loose", True, ["tight"]])
-def test_the_preference_takes_only_the_names_of_the_sets(value: object) -> None:
+def test_rights_preference_accepts_only_default_or_tight(value: object) -> None:
     found, (reason,) = preferences.parse_preferences({"container_rights": value})
     assert (found, reason.message) == ({}, "write default or tight")

@@ -31,7 +31,7 @@ def played(plan, answers):
 
 
 @given(PLANS, ANSWERS)
-def test_states_follow_the_answers(plan, answers):
+def test_health_state_follows_the_check_results(plan, answers):
     bad_in_a_row, ever_good = 0, False
     for at, good, before, stands in played(plan, answers):
         bad_in_a_row = 0 if good else bad_in_a_row + 1
@@ -49,7 +49,7 @@ def test_states_follow_the_answers(plan, answers):
 
 
 @given(PLANS)
-def test_asking_often_at_the_start_uses_up_no_retries(plan):
+def test_frequent_checks_in_the_start_period_use_no_retries(plan):
     counted = [
         at
         for at, _, before, stands in played(plan, [(False, 0.0)] * 2000)
@@ -67,7 +67,7 @@ def test_asking_often_at_the_start_uses_up_no_retries(plan):
     st.integers(0, 9),
     st.sampled_from([HealthState.HEALTHY, HealthState.UNHEALTHY, HealthState.STARTING, ""]),
 )
-def test_a_restarted_worker_goes_on_from_what_was_written(plan, failures, state):
+def test_restarted_worker_resumes_from_the_stored_health_state(plan, failures, state):
     begun = health.build_initial_health(plan, -1000.0, state=state, failures=failures)
     assert begun.state == (state or HealthState.STARTING)
     after = health.apply_check_result(begun, plan, good=False, at=0.0)
@@ -80,7 +80,7 @@ def test_a_restarted_worker_goes_on_from_what_was_written(plan, failures, state)
 @given(
     PLANS, st.floats(0, 100), st.floats(0, 30), st.sampled_from([HealthState.STARTING, HealthState.HEALTHY])
 )
-def test_what_starts_is_asked_sooner_but_not_all_the_time(plan, asked, took, state):
+def test_starting_allocation_is_checked_sooner_but_not_continuously(plan, asked, took, state):
     stands = health.HealthProgress(state, 0, 0.0)
     again = health.compute_next_check_at(stands, plan, started_at=asked, finished_at=asked + took)
     assert asked + took <= again <= max(asked + plan.interval_s, asked + took)
@@ -89,7 +89,7 @@ def test_what_starts_is_asked_sooner_but_not_all_the_time(plan, asked, took, sta
 
 
 @given(PLANS, st.text(max_size=20))
-def test_a_worker_that_begins_spreads_what_was_healthy(plan, name):
+def test_new_worker_spreads_the_first_checks_of_healthy_allocations(plan, name):
     healthy = health.build_initial_health(plan, 0.0, state=HealthState.HEALTHY)
     assert 50.0 <= health.compute_first_check_at(healthy, plan, now=50.0, name=name) < 50.0 + plan.interval_s
     assert (
@@ -110,7 +110,7 @@ def test_a_worker_that_begins_spreads_what_was_healthy(plan, name):
         ("completed", "healthy", True),
     ],
 )
-def test_what_depends_on_it_may_start(status, state, expected):
+def test_readiness_for_dependents_follows_status_and_health(status, state, expected):
     assert health.is_ready_for_dependents(status, state, False) is expected
     assert health.is_ready_for_dependents(status, state, True) is (status == "completed")
 
@@ -130,27 +130,27 @@ def test_what_depends_on_it_may_start(status, state, expected):
         ("http", "contains", "gr\u00fcn", "gr\u00fcn".encode(), True),
     ],
 )
-def test_expected_answers(kind, how, value, text, fine):
+def test_response_is_compared_with_the_expected_text(kind, how, value, text, fine):
     spec = HealthcheckSpec(kind, response=ExpectedResponse(how, value))
     assert (health.describe_response_mismatch(spec, text, cut=False) == "") is fine
     if health.has_read_enough(spec, text):
         assert (health.describe_response_mismatch(spec, text, cut=True) == "") is fine
 
 
-def test_an_answer_that_goes_on_equals_nothing():
+def test_truncated_response_never_equals_the_expected_text():
     spec = HealthcheckSpec("http", response=ExpectedResponse(value="ok"))
     assert "is not" in health.describe_response_mismatch(spec, b"ok", cut=True)
 
 
 @given(st.binary(max_size=2000))
-def test_answers_are_shown_short_and_printable(text):
+def test_response_excerpt_is_short_and_printable(text):
     shown = health.format_response_excerpt(text)
     assert len(shown) <= health.EXCERPT_LENGTH + 3
     assert shown.isprintable()
 
 
 @given(st.integers(100, 599))
-def test_statuses(status):
+def test_expected_status_matches_default_2xx_classes_and_exact_codes(status):
     assert health.is_expected_status("", status) is (200 <= status < 300)
     assert health.is_expected_status(f"{status // 100}xx", status)
     assert health.is_expected_status(str(status), status)

@@ -38,18 +38,20 @@ def looks(*loads: float | None) -> list[tuple[datetime, list[dict[str, float | N
         ((), None, False),
     ],
 )
-def test_since_when_a_gpu_is_idle(loads: tuple[float | None, ...], since: int | None, used: bool) -> None:
+def test_gpu_idle_start_is_computed_from_load_samples(
+    loads: tuple[float | None, ...], since: int | None, used: bool
+) -> None:
     expected = None if since is None else NOW + MINUTE * since
     assert measure_gpu_idleness(looks(*loads), below_percent=2, gap_s=120) == GpuIdleness(expected, used)
 
 
-def test_nobody_knows_what_happened_in_a_gap() -> None:
+def test_gap_in_samples_restarts_the_idle_period() -> None:
     first, second, third = looks(0, 0, 0)
     late = (third[0] + 10 * MINUTE, third[1])
     assert measure_gpu_idleness([first, second, late], below_percent=2, gap_s=120).since == late[0]
 
 
-def test_each_end_has_a_notice_that_named_it() -> None:
+def test_idle_gpu_holder_is_stopped_only_after_a_notice_announced_it() -> None:
     def due(told: IdleGpuNotice | None, idle_minutes: int = 90, hours: float = 2) -> IdleGpuAction:
         found = GpuIdleness(NOW - MINUTE * idle_minutes, used=idle_minutes < 60)
         return choose_idle_action(found, told, NOW, idle_s=3_600, end_after_h=hours)
@@ -76,7 +78,7 @@ def samples(row: Allocation, now: datetime, load: float) -> None:
 
 
 @pytest.mark.django_db
-def test_a_notice_then_the_owners_rule_unless_it_is_used_again() -> None:
+def test_idle_gpu_warns_then_applies_the_owners_rule_unless_used_again() -> None:
     node = world.make_node()
     tree = world.ensemble({"a": world.allocation("service")})
     deployment = world.submit(node, world.make_owner(), tree)

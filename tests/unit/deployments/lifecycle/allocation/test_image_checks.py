@@ -34,7 +34,9 @@ CHECK = {"type": "command", "exec": ["true"], "interval": 5, "on_unhealthy": "ke
         ({"type": "tcp", "port": 80}, {"type": "tcp", "port": 80}),
     ],
 )
-def test_which_check_counts(own: dict[str, Any] | None, expected: dict[str, Any] | None) -> None:
+def test_own_health_check_takes_precedence_over_that_of_the_image(
+    own: dict[str, Any] | None, expected: dict[str, Any] | None
+) -> None:
     check = HealthcheckSpec.load(expected) if expected else None
     assert resolve_health_check(own, CHECK) == check
     assert resolve_health_check(own, None) == (check if own and own["type"] == "tcp" else None)
@@ -62,7 +64,7 @@ def tell(deployment: Deployment, name: str, state: str) -> str:
 
 
 @pytest.mark.django_db
-def test_dependents_and_running_wait_for_the_check_of_an_image() -> None:
+def test_dependents_and_running_status_wait_for_the_image_health_check() -> None:
     deployment = begun(db=world.allocation("service"), web=world.allocation("service", depends_on=["db"]))
     start(deployment, "db", CHECK)
     row = deployment.allocations.get(name="db")
@@ -80,7 +82,7 @@ def test_dependents_and_running_wait_for_the_check_of_an_image() -> None:
 
 
 @pytest.mark.django_db
-def test_what_nothing_depends_on_holds_back_neither_others_nor_its_deployment() -> None:
+def test_image_check_without_dependents_delays_nothing() -> None:
     deployment = begun(
         db=world.allocation("service"),
         slow=world.allocation("service"),
@@ -98,7 +100,7 @@ def test_what_nothing_depends_on_holds_back_neither_others_nor_its_deployment() 
 
 
 @pytest.mark.django_db
-def test_a_deadline_ends_nothing_whose_check_keeps_it() -> None:
+def test_deadline_does_not_fail_a_deployment_that_waits_for_an_image_check() -> None:
     deployment = begun(slow=world.allocation("service"))
     start(deployment, "slow", CHECK)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
@@ -107,7 +109,7 @@ def test_a_deadline_ends_nothing_whose_check_keeps_it() -> None:
 
 
 @pytest.mark.django_db
-def test_a_task_is_not_checked_for_the_service_of_its_image() -> None:
+def test_task_ignores_the_health_check_of_its_image() -> None:
     deployment = begun(job=world.allocation("task"))
     start(deployment, "job", CHECK)
     assert deployment.allocations.get().health == ""

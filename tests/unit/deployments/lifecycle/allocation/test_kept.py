@@ -105,7 +105,7 @@ def test_kept_files_count_for_their_owners_quota(node: Node, owner: Identity, st
     assert world.submit(node, world.make_owner("bob"), tree("other", size="2GiB"))
 
 
-def test_a_start_is_not_refused_for_its_own_files_and_counts_them_once(
+def test_restart_is_not_refused_for_its_own_kept_files_and_counts_them_once(
     node: Node, owner: Identity, stopped: Deployment
 ) -> None:
     set_quota(owner, {"disk_bytes": 4 * GIB})
@@ -139,7 +139,7 @@ def test_the_image_of_a_kept_container_is_in_use(node: Node, owner: Identity, st
     assert not collect_image_references([image], owner)[image.pk]
 
 
-def test_the_files_that_a_stopped_service_needs_for_its_start_stay(node: Node, owner: Identity) -> None:
+def test_uploaded_files_of_a_stopped_service_are_kept_for_its_restart(node: Node, owner: Identity) -> None:
     ensemble, digest = tree("db"), "a" * 64
     file = {"path": "/seed", "url": "https://example.org/seed", "checksum": f"sha256:{digest}"}
     ensemble["allocations"]["db"]["execution"]["files"] = [file]
@@ -174,14 +174,14 @@ def test_a_job_keeps_its_container_while_its_orchestrator_can_start_it(
     assert bool(map_kept_containers([stopped.pk])[stopped.pk]) == stays
 
 
-def test_a_site_keeps_nothing_after_the_end_of_its_agreement(stopped: Deployment) -> None:
+def test_provider_keeps_no_container_after_the_agreement_ends(stopped: Deployment) -> None:
     Peer.objects.create(did=SITE, version="0.3.0")
     Deployment.objects.update(site=SITE)
     record_agreement_end(SITE)
     assert map_kept_containers([stopped.pk])[stopped.pk] == []
 
 
-def test_a_start_gets_the_gpu_that_it_had_or_else_another(owner: Identity, monkeypatch) -> None:
+def test_restart_gets_its_previous_gpu_if_free_and_otherwise_another(owner: Identity, monkeypatch) -> None:
     cards = [Gpu(index, "NVIDIA", "A10", f"GPU-{index}", vram_bytes=GIB).document() for index in (0, 1)]
     monkeypatch.setattr(OUTSIDE, "probe", StillProbe(usage(gpus=tuple(map(GpuUse.parse, cards)))))
     node, ensemble = world.make_node(gpus=cards), tree("db")

@@ -39,7 +39,7 @@ def spec(name: str, params: dict[str, Any] | None = None, **more: Any) -> Alloca
     return AllocationSpec(name=name, type="service", executor="docker", workload=workload, **more)
 
 
-def test_the_balancer_gets_the_common_names_and_a_copy_keeps_its_own():
+def test_balancer_gets_the_shared_names_and_each_replica_keeps_its_own():
     shared = {"network_aliases": ["api"]}
     assert build_instance_names(spec("web", shared), "www") == InstanceNames("web", ("www", "api"))
     assert build_instance_names(spec("web-2", shared, copy_of="web"), "web-2") == InstanceNames(
@@ -71,7 +71,7 @@ def test_a_successor_has_no_names_until_it_is_ready_or_alone():
         ({"running": False}, {"running": False}, ()),
     ],
 )
-def test_a_balancer_leads_to_the_best_instances_that_run(old, new, targets):
+def test_balancer_targets_the_best_running_instances(old, new, targets):
     (balancer,) = compute_name_layout(
         [member("old", BALANCED, **old), member("new", BALANCED, **new)]
     ).balancers
@@ -116,7 +116,7 @@ def test_only_ports_that_are_meant_to_be_open_are_awaited(
     assert found == awaited
 
 
-def test_the_kernels_tables_show_the_ports_that_are_not_on_the_loopback():
+def test_open_port_detection_ignores_loopback_listeners():
     with ExitStack() as stack:
         ports = []
         for address in ("0.0.0.0", "127.0.0.1"):
@@ -147,7 +147,7 @@ def test_open_ports_are_found_among_any_other_sockets():
 
 
 @pytest.mark.django_db
-def test_the_node_is_woken_when_a_successor_gets_healthy_and_when_it_loses_that(
+def test_node_is_woken_when_a_successor_becomes_healthy_or_unhealthy(
     monkeypatch, django_capture_on_commit_callbacks
 ):
     check = {"type": "tcp", "port": 80}

@@ -55,7 +55,7 @@ def decide(
     return recovery.decide_restart(ensemble, name, cause, order=NAMES, past=past, now=NOW)
 
 
-def test_redeploying_is_the_last_scope_with_restarts_of_its_own() -> None:
+def test_redeploy_is_the_last_escalation_scope_and_has_its_own_restart_count() -> None:
     ensemble = replace(of("one_for_one"), escalation_strategy="redeploy")
     own = tuple(recovery.PastRestart(NOW - timedelta(seconds=30 - turn), 0) for turn in range(2))
     assert decide(ensemble).names == ("b",)
@@ -73,7 +73,7 @@ def test_redeploying_is_the_last_scope_with_restarts_of_its_own() -> None:
 
 
 @pytest.mark.parametrize("kind", ["task", "service"])
-def test_what_the_engine_ended_is_started_again_and_counted_nowhere(kind: str) -> None:
+def test_allocation_ended_by_the_engine_restarts_without_counting_as_failure(kind: str) -> None:
     decision = decide(of("stay_down", kind), cause="engine_restarted")
     assert (decision.names, decision.pause_s, decision.scope, decision.spent) == (("b",), 0, None, False)
 
@@ -87,14 +87,14 @@ def test_what_the_engine_ended_is_started_again_and_counted_nowhere(kind: str) -
         ("rest_for_one", ("b", "c", "d")),
     ],
 )
-def test_each_policy_restarts_exactly_its_own(policy: str, names: tuple[str, ...]) -> None:
+def test_each_restart_policy_selects_the_expected_allocations(policy: str, names: tuple[str, ...]) -> None:
     assert decide(of(policy)).names == names
 
 
 @pytest.mark.parametrize(
     ("strategy", "names"), [("OneForOne", ("b",)), ("AllForOne", ("a", "b")), ("RestForOne", ("b",))]
 )
-def test_the_innermost_group_decides_and_the_one_around_it_when_it_is_spent(
+def test_innermost_group_decides_until_its_restarts_are_exhausted(
     strategy: str, names: tuple[str, ...]
 ) -> None:
     inner = SupervisorSpec(strategy, ("a", "b"))
@@ -112,11 +112,11 @@ def test_the_innermost_group_decides_and_the_one_around_it_when_it_is_spent(
     assert decide(ensemble, past=spent) == recovery.RestartDecision(spent=True)
 
 
-def test_what_cannot_help_is_not_tried() -> None:
+def test_permanent_failure_is_not_retried() -> None:
     assert not decide(of("one_for_one"), cause="image_missing").names
 
 
-def test_a_task_is_tried_as_often_as_it_asks() -> None:
+def test_task_is_retried_up_to_its_retry_limit() -> None:
     spec = AllocationSpec(name="t", type="task", retry=1)
     ensemble = Ensemble(allocations={"t": spec})
     first = recovery.decide_restart(ensemble, "t", "exit_code", order=("t",), past=(), now=NOW)
@@ -127,7 +127,7 @@ def test_a_task_is_tried_as_often_as_it_asks() -> None:
 
 
 @given(st.lists(st.floats(0, 600), max_size=12), st.sampled_from(["one_for_one", "one_for_all"]))
-def test_never_more_than_so_many_within_the_time(ages: list[float], policy: str) -> None:
+def test_restarts_never_exceed_the_limit_within_the_time_window(ages: list[float], policy: str) -> None:
     past = tuple(recovery.PastRestart(NOW - timedelta(seconds=age), 0) for age in ages)
     recent = sum(1 for age in ages if age < 60)
     found = decide(of(policy), past=past)
@@ -182,7 +182,7 @@ def test_a_restart_keeps_its_reservation_and_counts_its_attempts() -> None:
 
 
 @pytest.mark.django_db
-def test_what_the_engine_ended_goes_on_though_it_is_to_stay_down() -> None:
+def test_allocation_ended_by_the_engine_restarts_despite_stay_down() -> None:
     deployment = deploy("stay_down")
     web = deployment.allocations.get(name="web")
     world.ended(web, "engine_restarted", 137)
@@ -200,7 +200,7 @@ def test_what_the_engine_ended_goes_on_though_it_is_to_stay_down() -> None:
 
 
 @pytest.mark.django_db
-def test_a_task_that_completes_while_its_group_is_stopped_is_not_done_twice() -> None:
+def test_task_that_completes_while_its_group_stops_is_not_run_again() -> None:
     tree = world.ensemble(
         {
             "job": world.allocation("task", failure_recovery="one_for_all"),
@@ -239,7 +239,7 @@ def test_rest_for_one_does_not_depend_on_the_order_of_stored_keys(stored_keys: t
 
 
 @pytest.mark.django_db
-def test_a_group_is_stopped_from_its_end_and_started_from_its_beginning() -> None:
+def test_group_stops_in_reverse_order_and_starts_in_order() -> None:
     deployment = deploy("one_for_all")
     db, web = deployment.allocations.get(name="db"), deployment.allocations.get(name="web")
     world.ended(db, "killed", 137)
@@ -279,7 +279,7 @@ def group_of_two() -> tuple[QuerySet[Allocation], QuerySet[Allocation]]:
 
 
 @pytest.mark.django_db
-def test_a_group_that_starts_again_waits_until_the_level_before_is_healthy() -> None:
+def test_restarting_group_waits_until_the_previous_level_is_healthy() -> None:
     db, web = group_of_two()
     world.ended(web.get(), "killed", 137)
     world.ended(db.get(), "stopped", None)
@@ -292,7 +292,7 @@ def test_a_group_that_starts_again_waits_until_the_level_before_is_healthy() -> 
 
 
 @pytest.mark.django_db
-def test_too_often_redeploys_everything_that_has_not_ended() -> None:
+def test_exceeding_the_restart_limit_redeploys_all_unfinished_allocations() -> None:
     deployment = deploy("one_for_one", escalation_strategy="redeploy")
     web, db = deployment.allocations.get(name="web"), deployment.allocations.get(name="db")
     for _ in range(NUMBERS.allocation_restarts_max):
@@ -315,7 +315,7 @@ def test_too_often_redeploys_everything_that_has_not_ended() -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_restart_is_begun_when_its_pause_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restart_is_scheduled_for_the_end_of_its_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
     sent: list[tuple[str, float | None]] = []
 
     def send(task: str, args: list[str], countdown: float | None = None, **_: Any) -> None:
@@ -333,7 +333,7 @@ def test_a_restart_is_begun_when_its_pause_is_over(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_group_goes_on_without_waiting_for_the_sweep(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_group_restart_continues_without_waiting_for_the_sweep(monkeypatch: pytest.MonkeyPatch) -> None:
     db, web = group_of_two()
     sent: list[tuple[str, str]] = []
     monkeypatch.setattr(
@@ -360,7 +360,7 @@ def test_a_group_goes_on_without_waiting_for_the_sweep(monkeypatch: pytest.Monke
 
 
 @pytest.mark.django_db
-def test_too_often_tears_down_and_a_shutdown_during_the_pause_ends_well() -> None:
+def test_restart_limit_tears_down_and_shutdown_during_backoff_completes() -> None:
     deployment = deploy("one_for_one", escalation_strategy="teardown")
     web, db = deployment.allocations.get(name="web"), deployment.allocations.get(name="db")
     for _ in range(NUMBERS.allocation_restarts_max):

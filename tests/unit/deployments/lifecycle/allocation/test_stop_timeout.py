@@ -22,7 +22,7 @@ from deployments.spec.ensemble.workload.model import Workload
         (AllocationType.SERVICE, ("out",), {}, 10),
     ],
 )
-def test_stop_timeout(
+def test_stop_timeout_is_the_declared_one_or_longer_for_jobs_with_results(
     kind: AllocationType, results: tuple[str, ...], params: dict[str, Any], expected: float
 ) -> None:
     spec = AllocationSpec(

@@ -59,7 +59,7 @@ def service(**changes: Any) -> dict[str, Any]:
     return world.allocation("service", failure_recovery="one_for_one", **changes)
 
 
-def test_what_ends_before_it_is_up_takes_back_that_its_deployment_is_running() -> None:
+def test_service_that_exits_before_it_is_up_returns_deployment_to_provisioning() -> None:
     deployment = begun(web=service())
     assert deployment.status == states.RUNNING  # nobody waits for a well-behaved one
     for turn in (1, 2, 3):
@@ -79,7 +79,7 @@ def test_what_ends_before_it_is_up_takes_back_that_its_deployment_is_running() -
     assert (found.status, found.reason, deployment.allocations.get().early_ends) == (states.RUNNING, "", 0)
 
 
-def test_what_ends_after_hours_is_started_again_and_its_deployment_stays_running() -> None:
+def test_service_that_exits_after_hours_restarts_and_deployment_stays_running() -> None:
     deployment = begun(web=service())
     assert pass_by(deployment, 3600)
     assert world.ended(deployment.allocations.get(), "exit_code", 3)
@@ -87,7 +87,7 @@ def test_what_ends_after_hours_is_started_again_and_its_deployment_stays_running
     assert deployment.allocations.get().early_ends == 0
 
 
-def test_with_a_health_check_it_is_up_once_that_says_so() -> None:
+def test_service_with_a_health_check_is_up_once_it_is_healthy() -> None:
     check = {"type": "command", "exec": ["true"]}
     deployment = begun(web=service(healthcheck=check))
     assert deployment.status == states.PROVISIONING
@@ -102,7 +102,7 @@ def test_with_a_health_check_it_is_up_once_that_says_so() -> None:
     assert again(deployment).reason == "here.web is unhealthy"
 
 
-def test_the_deadline_does_not_end_what_is_to_be_restarted_without_end() -> None:
+def test_deadline_does_not_fail_a_service_with_unlimited_restarts() -> None:
     deployment = begun(web=service(), other=service())
     assert world.ended(deployment.allocations.get(name="web"), "exit_code", 3)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
@@ -110,14 +110,14 @@ def test_the_deadline_does_not_end_what_is_to_be_restarted_without_end() -> None
     assert deployment_advance(deployment.pk) == states.PROVISIONING
 
 
-def test_one_that_stays_down_is_said_while_the_others_run() -> None:
+def test_failed_stay_down_service_is_reported_while_the_others_run() -> None:
     deployment = begun(web=world.allocation("service"), other=service())
     assert world.ended(deployment.allocations.get(name="web"), "exit_code", 3)
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert again(deployment).reason == "here.web failed with exit code: as reported"
 
 
-def test_a_restart_by_hand_is_no_early_end() -> None:
+def test_manual_restart_does_not_count_as_an_early_exit() -> None:
     deployment = begun(web=service())
     Allocation.objects.update(desired_attempt=F("attempt") + 1, desired_reason="asked for by alice")
     assert world.ended(deployment.allocations.get(), "stopped")
@@ -126,7 +126,7 @@ def test_a_restart_by_hand_is_no_early_end() -> None:
     assert deployment.allocations.get().early_ends == 0
 
 
-def test_what_is_stopped_while_it_waits_to_be_started_again_is_not_said_to_restart() -> None:
+def test_service_stopped_during_backoff_is_not_shown_as_restarting() -> None:
     deployment = begun(web=service())
     assert world.ended(deployment.allocations.get(), "exit_code", 3)
     assert deployment.allocations.get().restart_why

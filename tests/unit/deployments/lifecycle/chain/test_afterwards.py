@@ -60,13 +60,13 @@ def waited(scene):
     return scene
 
 
-def test_the_same_file_makes_no_version(waited):
+def test_applying_the_same_file_creates_no_version(waited):
     before = waited.history()
     waited.apply(web())
     assert waited.history() == before
 
 
-def test_the_version_with_the_results_keeps_the_text(scene):
+def test_version_that_mounts_the_results_keeps_the_source_text(scene):
     follow(scene, submit(scene, "prepare", PREPARE))
     text = "# the shop\n" + yaml.safe_dump(web())
     follow(scene, submit(scene, "web", text, RESULTS))
@@ -83,19 +83,19 @@ def test_an_update_and_a_rollback_keep_the_results(waited):
     assert (running(waited).workload.image, has_results(waited)) == ("web:1", True)
 
 
-def test_an_update_may_mount_something_else_in_their_place(waited):
+def test_update_may_replace_the_results_mount(waited):
     waited.apply(web(more={"volumes": ["mine:/in"]}))
     waited.work()
     assert running(waited).workload.files == ()
 
 
-def test_an_update_says_that_the_results_are_gone(waited):
+def test_update_is_refused_with_a_hint_when_the_results_are_gone(waited):
     shutil.rmtree(store(waited).root)
     refusal = waited.refusal("update", EnsembleID=waited.key, Ensemble=web("web:2"))
     assert "--after prepare:/in" in refusal.hint
 
 
-def test_the_quota_counts_the_fewest_copies_of_what_has_waited(scene):
+def test_quota_counts_minimum_replicas_of_a_job_that_waited(scene):
     set_quota(scene.alice, {"cpu_centicores": 50})
     follow(scene, submit(scene, "prepare", PREPARE))
     by_load = web(more={"autoscale": {"max": 4, "requests": 2}})
@@ -110,7 +110,7 @@ def test_a_move_keeps_the_results(waited):
     assert (running(waited).node, has_results(waited)) == (there, True)
 
 
-def test_results_that_a_restore_lacks_are_gathered_again(scene):
+def test_results_missing_after_a_restore_are_collected_again(scene):
     follow(scene, submit(scene, "prepare", PREPARE))
     slow = submit(scene, "slow", PREPARE)
     follow(scene, waiter := submit(scene, "web", web(), RESULTS, {"Name": "slow"}))
@@ -120,7 +120,7 @@ def test_results_that_a_restore_lacks_are_gathered_again(scene):
     assert has_results(scene)
 
 
-def test_the_name_of_a_schedule_means_its_latest_run(clock):
+def test_schedule_name_as_predecessor_means_its_latest_run(clock):
     clock.set()
     clock.at(timedelta(hours=1))
     clock.at(timedelta(hours=1), work=False)
@@ -132,7 +132,7 @@ def test_the_name_of_a_schedule_means_its_latest_run(clock):
     assert clock.scene.row.status == "Running"
 
 
-def test_a_file_with_a_schedule_cannot_wait(scene):
+def test_scheduled_ensemble_cannot_have_predecessors(scene):
     submit(scene, "prepare", PREPARE)
     assert (
         "schedule"

@@ -139,7 +139,7 @@ def test_start_copies_results_again_that_the_site_has_dropped(scene):
     assert read_input(scene, second) == "old"
 
 
-def test_id_does_not_pass_to_a_namesake(scene):
+def test_predecessor_given_by_id_is_not_replaced_by_one_of_the_same_name(scene):
     second = submit(scene, "train", make_job(), RESULTS | {"Name": prepare(scene, "meant")})
     advance(scene, second)
     prepare(scene, "other")
@@ -148,7 +148,7 @@ def test_id_does_not_pass_to_a_namesake(scene):
 
 
 @pytest.mark.parametrize("deleted", [False, True])
-def test_only_a_correction_by_the_same_owner_lets_it_continue(scene, deleted):
+def test_only_a_replacement_by_the_same_owner_unblocks_the_job(scene, deleted):
     first = submit(scene, "prepare", make_job("failing"))
     second = submit(scene, "train", make_job(), RESULTS)
     advance(scene, first)
@@ -172,13 +172,13 @@ def test_waiting_job_follows_a_replaced_predecessor(scene):
     assert read_input(scene, second) == "corrected"
 
 
-def test_restart_that_would_close_a_circle_is_refused(scene):
+def test_restart_that_would_create_a_dependency_cycle_is_refused(scene):
     _, second = run_chain(scene)
     submit(scene, "prepare", make_job(), {"Name": "train"})
     assert scene.refusal("start", ID=second).code == "circle"
 
 
-def test_predecessor_runs_again_while_the_job_waits_for_another(scene):
+def test_job_gets_new_results_if_a_predecessor_reruns_while_it_waits_for_another(scene):
     first, slow = prepare(scene, "old"), submit(scene, "slow", make_job())
     second = submit(scene, "train", make_job(), RESULTS, {"Name": "slow"})
     advance(scene, second)
@@ -187,7 +187,7 @@ def test_predecessor_runs_again_while_the_job_waits_for_another(scene):
     assert read_input(scene, second) == "new"
 
 
-def test_predecessor_runs_again_during_the_copy(scene):
+def test_job_gets_new_results_if_its_predecessor_reruns_during_the_copy(scene):
     first = prepare(scene, "old")
 
     def gather_slowly(owner, sources):
@@ -206,7 +206,7 @@ def test_kept_container_is_not_replaced_for_new_results(scene):
     assert Allocation.objects.get(deployment=second).desired != "retire"
 
 
-def test_service_says_that_it_keeps_its_results(scene):
+def test_service_keeps_earlier_results_and_records_that_on_the_timeline(scene):
     first, second = run_chain(scene, web())
     scene.ask("shutdown", ID=second)
     advance(scene, second)

@@ -29,14 +29,14 @@ OLD, NEW = (f"sha256:{digit * 64}" for digit in "ab")
 DB, WORKER, PYTHON = (f"registry.example.org/{name}" for name in ("db:17", "worker:1", "python:3"))
 
 
-def test_new_times_and_another_clone_change_nothing(project: Project) -> None:
+def test_new_file_times_and_a_fresh_clone_are_no_change(project: Project) -> None:
     project.write(config___git__index="of this clone", app___git__index="of this clone")
     for path in project.folder.rglob("*"):
         os.utime(path, (1_000_000, 1_000_000))
     assert not project.apply()
 
 
-def test_another_order_changes_nothing(project: Project) -> None:
+def test_different_ordering_is_no_change(project: Project) -> None:
     worker = "  worker:\n    image: registry.example.org/worker:1\n"
     text = COMPOSE.replace(worker, "").replace("services:\n", f"services:\n{worker}")
     text = text.replace("USER: shop, ", "").replace("ZONE: UTC", "ZONE: UTC, USER: shop")
@@ -51,7 +51,7 @@ def test_another_order_changes_nothing(project: Project) -> None:
     [("db.conf", "db"), ("site/index.html", "web"), ("config/web.conf", "web"), ("app/main.py", "web")],
 )
 @pytest.mark.parametrize("how", ["byte", "mode"])
-def test_a_changed_file_replaces_the_service_that_has_it(
+def test_changed_file_replaces_only_the_service_that_uses_it(
     project: Project, path: str, service: str, how: str
 ) -> None:
     file = project.folder / path
@@ -67,7 +67,7 @@ def test_a_file_that_the_build_ignores_changes_nothing(project: Project) -> None
     assert not project.apply()
 
 
-def test_the_difference_of_two_folders_names_their_files(project: Project) -> None:
+def test_folder_difference_lists_the_changed_files(project: Project) -> None:
     def config() -> str:
         params = project.ensemble().allocations["web"].workload.document()
         return str(next(file["bundle"] for file in params["files"] if file["path"] == "/config"))
@@ -78,7 +78,7 @@ def test_the_difference_of_two_folders_names_their_files(project: Project) -> No
     assert describe_changed_files(project.owner, before, config()) == "2 files: 'more/a.conf', 'web.conf'"
 
 
-def test_files_that_the_site_has_lost_are_not_taken_over(project: Project) -> None:
+def test_bundles_lost_by_the_site_are_not_reused_for_a_new_version(project: Project) -> None:
     shutil.rmtree(get_upload_store(project.owner).root)
     os.utime(project.folder / "site" / "index.html", (1, 1))
     params = project.revised().ensemble.allocations["web"].workload.document()
@@ -98,7 +98,7 @@ def test_a_new_value_of_a_secret_replaces_its_services_once(project: Project) ->
     assert "password" not in str([list(row.values()) for row in stored])
 
 
-def test_a_value_that_the_service_has_already_changes_nothing(project: Project) -> None:
+def test_setting_a_secret_to_its_current_value_changes_nothing(project: Project) -> None:
     for value in ("the second password", "the first password"):
         project.secret("DB_PASSWORD", value)
     assert not project.apply()
@@ -114,12 +114,12 @@ def test_a_secret_that_was_set_after_an_unknown_value_counts_as_new(project: Pro
     assert project.replaced() == {"db"}
 
 
-def test_a_login_for_the_registry_replaces_nothing(project: Project) -> None:
+def test_changed_registry_login_replaces_no_service(project: Project) -> None:
     project.secret("login.registry.example.org", "alice:first")
     assert project.replaced() == set()
 
 
-def test_the_file_of_the_running_version_takes_back_an_update(project: Project) -> None:
+def test_applying_the_running_versions_file_reverts_an_update(project: Project) -> None:
     first = project.deployment.ensemble
     project.write(config__web_conf="threads = 4\n")
     assert project.apply()
@@ -150,7 +150,7 @@ def registry(project: Project, monkeypatch: pytest.MonkeyPatch) -> Registry:
 
 
 @pytest.mark.parametrize(("tag", "service"), [(WORKER, "worker"), (PYTHON, "web")])
-def test_pull_replaces_only_what_has_a_moved_tag(
+def test_pull_replaces_only_services_whose_tag_has_moved(
     project: Project, registry: Registry, tag: str, service: str
 ) -> None:
     assert not project.apply(ChangeTriggers.TAGS)
@@ -163,14 +163,14 @@ def test_pull_replaces_only_what_has_a_moved_tag(
     assert not project.apply()
 
 
-def test_a_later_change_keeps_the_image_that_pull_has_found(project: Project, registry: Registry) -> None:
+def test_later_change_keeps_the_digest_found_by_pull(project: Project, registry: Registry) -> None:
     registry.tags[DB] = NEW
     assert project.apply(ChangeTriggers.TAGS)
     project.write(compose_yaml=COMPOSE.replace("UTC", "CET"))
     assert project.revised().ensemble.allocations["db"].workload.document()["image"] == f"{DB}@{NEW}"
 
 
-def test_a_digest_that_its_author_removes_is_a_change(project: Project) -> None:
+def test_removing_a_digest_from_the_file_is_a_change(project: Project) -> None:
     project.write(compose_yaml=COMPOSE.replace(WORKER, f"{WORKER}@{OLD}"))
     assert project.apply()
     project.settle()
@@ -178,7 +178,7 @@ def test_a_digest_that_its_author_removes_is_a_change(project: Project) -> None:
     assert project.replaced() == {"worker"}
 
 
-def test_pull_asks_with_the_login_of_the_owner_and_says_what_fails(
+def test_pull_uses_the_owners_registry_login_and_reports_failures(
     project: Project, registry: Registry
 ) -> None:
     project.secret("login.registry.example.org", "alice:first")
@@ -188,13 +188,15 @@ def test_pull_asks_with_the_login_of_the_owner_and_says_what_fails(
     assert [one.registry_login.password for one in registry.asked] == ["first"] * 3
 
 
-def test_another_site_cannot_make_this_one_ask_any_host(project: Project, registry: Registry) -> None:
+def test_image_reported_by_another_site_is_not_used_for_registry_lookups(
+    project: Project, registry: Registry
+) -> None:
     Allocation.objects.filter(name="web").update(image=f"sha256:web other.example.org/python:3@{OLD}")
     assert project.replaced(ChangeTriggers.TAGS) == {"web"}
     assert {one.image for one in registry.asked} == {DB, WORKER}
 
 
-def test_going_back_replaces_what_ran_another_image_under_the_same_name(
+def test_rollback_replaces_services_that_ran_another_image_under_the_same_tag(
     project: Project, registry: Registry
 ) -> None:
     first = load_version_ensemble(project.deployment.version_id)
@@ -208,7 +210,9 @@ def test_going_back_replaces_what_ran_another_image_under_the_same_name(
         assert (back.causes, back.ensemble == first) == (causes, bool(causes))
 
 
-def test_what_release_0_2_has_deployed_stays_until_it_changes(written: Project, tmp_path: Path) -> None:
+def test_deployment_from_release_0_2_is_not_replaced_until_it_changes(
+    written: Project, tmp_path: Path
+) -> None:
     with tarfile.open(source_of(V0_2)) as source:
         source.extractall(tmp_path / "release")  # noqa: S202
     copies = 'worker:1\n    ports: ["20081:80"]\n    deploy: {replicas: 2}\n'

@@ -69,7 +69,7 @@ def test_all_services_find_a_written_path_in_the_same_volume(tmp_path: Path, see
             assert len({found(number, path) for number in seeing}) == 1
 
 
-def test_readers_and_outer_folders_change_no_name_of_a_volume(tmp_path: Path) -> None:
+def test_volume_names_do_not_depend_on_readers_or_parent_folders(tmp_path: Path) -> None:
     for name in ("db/data", "cache/data"):
         (tmp_path / name).mkdir(parents=True)
     done = translated(
@@ -85,12 +85,12 @@ def test_readers_and_outer_folders_change_no_name_of_a_volume(tmp_path: Path) ->
     assert mounted(done, "all") == {"/all": "p_db", "/all/data": "p_data"}
 
 
-def test_a_mount_of_the_service_covers_a_written_folder_inside_another(tmp_path: Path) -> None:
+def test_service_mount_hides_a_written_folder_nested_in_another_mount(tmp_path: Path) -> None:
     done = translated(tmp_path, web=["./app:/app", "/app/modules"], tool=["./app/modules/cache:/c"])
     assert mounted(done, "web") == {"/app": "p_app"}
 
 
-def test_a_reader_on_another_machine_gets_a_copy_which_is_listed(tmp_path: Path) -> None:
+def test_reader_on_another_machine_gets_a_copy_and_a_warning(tmp_path: Path) -> None:
     (tmp_path / "out").mkdir()
     done = translated(
         tmp_path, writer=["./out:/o"], reader={"volumes": ["./out:/o:ro"], "x-dms": {"node": "far"}}
@@ -110,7 +110,7 @@ def test_a_reader_on_another_machine_gets_a_copy_which_is_listed(tmp_path: Path)
         ([{"source": "data", "target": "/a", "volume": {"subpath": "./x/"}}], True),
     ],
 )
-def test_only_what_an_earlier_site_would_get_wrong_keeps_a_service_from_it(
+def test_newer_release_is_required_only_for_mounts_that_older_sites_mishandle(
     tmp_path: Path, service: Any, needed: bool
 ) -> None:
     (tmp_path / "there").mkdir()
@@ -140,7 +140,7 @@ def test_a_wrong_subpath_owner_or_mode_is_an_error(member: str, said: str) -> No
     assert [error.message for error in done.errors] == [said]
 
 
-def test_a_new_reader_leaves_the_writer_and_its_volume(project: Project) -> None:
+def test_adding_a_reader_keeps_the_writer_and_its_volume(project: Project) -> None:
     project.write(compose_yaml=COMPOSE.replace("worker:1\n", 'worker:1\n    volumes: ["./config:/c:ro"]\n'))
     assert project.replaced() == {"worker"}
     assert project.apply()
@@ -150,13 +150,13 @@ def test_a_new_reader_leaves_the_writer_and_its_volume(project: Project) -> None
     }
 
 
-def test_another_owner_of_a_mounted_file_is_a_change(project: Project) -> None:
+def test_changed_owner_of_a_mounted_file_replaces_the_service(project: Project) -> None:
     require("root")
     os.chown(project.folder / "db.conf", 70, 70)
     assert project.replaced() == {"db"}
 
 
-def test_of_two_services_with_one_new_volume_only_the_first_fills_it(tmp_path: Path) -> None:
+def test_only_the_first_of_two_services_fills_a_new_shared_volume(tmp_path: Path) -> None:
     asked = prepare_volume_mounts(
         [{"src": "data", "mount_destination": "/d"}], home=tmp_path, owner_did="a", allowances=()
     )

@@ -73,7 +73,7 @@ def test_the_files_of_the_last_versions_that_were_up_are_kept(
 
 
 @pytest.mark.parametrize("short", [False, True])
-def test_the_files_of_an_earlier_version_go_only_if_room_is_short(
+def test_files_of_an_earlier_version_are_deleted_only_when_disk_is_short(
     project: Project, monkeypatch: pytest.MonkeyPatch, short: bool
 ) -> None:
     first = files(project)
@@ -97,7 +97,7 @@ def test_a_secret_is_in_use_until_the_update_that_drops_it_is_done(project: Proj
     assert list_secret_consumers([secret]) == {secret.pk: []}
 
 
-def test_the_version_before_has_its_own_values_while_an_update_is_under_way(project: Project) -> None:
+def test_previous_version_keeps_its_secret_values_during_an_update(project: Project) -> None:
     def value(row: Allocation) -> bytes:
         return issue_instance_secrets(Allocation.objects.get(pk=row.pk))["DB_PASSWORD"].data
 
@@ -115,14 +115,14 @@ def test_the_version_before_has_its_own_values_while_an_update_is_under_way(proj
     assert project.replaced() == {"db"}, "it has not got the new value"
 
 
-def test_a_restart_for_a_new_value_gets_it_during_an_update(project: Project) -> None:
+def test_restart_during_an_update_gets_the_new_secret_value(project: Project) -> None:
     project.secret("DB_PASSWORD", "second")
     assert project.apply()
     refresh_instance_secrets(project.serving("db"))
     assert issue_instance_secrets(project.serving("db"))["DB_PASSWORD"].data == b"second"
 
 
-def test_the_name_decides_until_a_later_version_comes(project: Project) -> None:
+def test_image_is_pinned_only_once_a_later_version_exists(project: Project) -> None:
     record_instance_image(project.serving("db"), PinnedImage(), FIRST)
     assert resolve_pinned_image(project.serving("db")) == PinnedImage()
     project.write(compose_yaml=COMPOSE.replace("UTC", "CET"))
@@ -131,7 +131,7 @@ def test_the_name_decides_until_a_later_version_comes(project: Project) -> None:
     assert resolve_pinned_image(project.serving("db")) == FIRST
 
 
-def test_going_back_has_the_image_of_that_version_and_says_if_that_is_gone(project: Project) -> None:
+def test_rollback_uses_the_pinned_image_and_reports_if_it_is_gone(project: Project) -> None:
     old = project.serving("db")
     record_instance_image(old, PinnedImage(), FIRST)
     project.write(compose_yaml=COMPOSE.replace("UTC", "CET"))
@@ -148,7 +148,7 @@ def test_going_back_has_the_image_of_that_version_and_says_if_that_is_gone(proje
     assert "the image that its version ran is gone" in back.events.latest("pk").text
 
 
-def test_another_node_gets_only_the_digest_of_that_image(project: Project) -> None:
+def test_another_node_gets_only_the_digest_of_the_pinned_image(project: Project) -> None:
     old = project.serving("db")
     record_instance_image(old, PinnedImage(), FIRST)
     project.write(compose_yaml=COMPOSE.replace("UTC", "CET"))
@@ -158,7 +158,7 @@ def test_another_node_gets_only_the_digest_of_that_image(project: Project) -> No
     assert resolve_pinned_image(later) == PinnedImage(sources=FIRST.sources)
 
 
-def test_an_instance_of_an_earlier_release_learns_its_image(project: Project) -> None:
+def test_instance_from_an_earlier_release_gets_its_image_recorded(project: Project) -> None:
     known_as = ["registry.example.org/db@sha256:1", "registry.example.org/other@sha256:2"]
     backfill_instance_images(project.node, {project.serving("db").execution_id: (FIRST.image_id, known_as)})
     assert PinnedImage.parse(project.serving("db").image) == FIRST

@@ -66,19 +66,19 @@ def test_an_outdated_instance_that_restarts_leaves_the_files_of_its_successor(be
     assert beside.start(beside.new) == beside.start(beside.old) == {"web.conf": "threads = 4\n"}
 
 
-def test_a_successor_that_ends_before_it_takes_over_gives_the_files_back(beside: Beside) -> None:
+def test_successor_that_ends_before_takeover_restores_the_old_files(beside: Beside) -> None:
     beside.start(beside.new)
     revert_bundle_merges(beside.new, lambda: None)
     assert beside.files == {"web.conf": "threads = 2\n"}
 
 
-def test_without_a_record_the_replaced_instance_says_what_the_volume_began_with(beside: Beside) -> None:
+def test_without_a_merge_record_the_replaced_instance_gives_the_base_files(beside: Beside) -> None:
     get_seed_path(beside.volume).unlink()
     assert not needs_bundle_merge(beside.old, beside.volume, beside.digest(beside.old))
     assert beside.start(beside.new) == {"web.conf": "threads = 4\n"}
 
 
-def test_a_conflict_gets_a_line_on_the_timeline(beside: Beside) -> None:
+def test_file_conflict_is_recorded_on_the_timeline(beside: Beside) -> None:
     (beside.volume / "web.conf").write_text("its own")
     assert beside.start(beside.new)["web.conf.kept-1"] == "its own"
     assert beside.new.events.latest("pk").text == (

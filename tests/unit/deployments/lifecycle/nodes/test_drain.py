@@ -91,7 +91,7 @@ def test_services_are_asked_to_stop_and_tasks_are_not(node, root) -> None:
     assert drain(node, root, Stop=True)["Stopping"] == 0
 
 
-def test_a_commit_that_was_bid_for_before_is_refused_under_the_lock(node, root) -> None:
+def test_commit_of_an_earlier_bid_is_refused_once_the_node_drains(node, root) -> None:
     drain(node, root)
     item = LedgerItem("a", to_ledger_resources(_spec()))
     with pytest.raises(Refusal) as refused:
@@ -106,7 +106,7 @@ def _spec() -> Any:
     return parse_ensemble_document({"V1": tree}).require_ensemble().allocations["one"].resources
 
 
-def test_only_who_holds_the_capability_drains(node) -> None:
+def test_draining_requires_the_capability(node) -> None:
     alice = ensure_user_identity(create_user("alice"))
     with pytest.raises(Refusal) as refused:
         drain(node, alice)

@@ -74,7 +74,7 @@ def vanish(node: Node) -> None:
     assert [lost.pk for lost in record_lost_nodes(timezone.now())] == [node.pk]
 
 
-def test_what_runs_on_a_lost_node_is_not_failed_and_is_told(two: tuple[Node, Node]) -> None:
+def test_work_on_a_lost_node_keeps_running_status_and_gets_a_timeline_event(two: tuple[Node, Node]) -> None:
     host, further = two
     deployment = running_on(further, host)
     vanish(further)
@@ -90,9 +90,7 @@ def test_what_runs_on_a_lost_node_is_not_failed_and_is_told(two: tuple[Node, Nod
     ]
 
 
-def test_a_machine_that_is_there_or_is_the_host_is_not_given_up(
-    two: tuple[Node, Node], root: Identity
-) -> None:
+def test_online_machine_or_host_cannot_be_given_up(two: tuple[Node, Node], root: Identity) -> None:
     for name, code in ((two[1].name, "node_is_there"), (two[0].name, "own_site")):
         with pytest.raises(Refusal) as refused:
             end(two[0], root, Node=name)
@@ -100,7 +98,9 @@ def test_a_machine_that_is_there_or_is_the_host_is_not_given_up(
     assert Onboarding.objects.count() == 2
 
 
-def test_its_work_is_named_and_ended_only_when_that_is_said(two: tuple[Node, Node], root: Identity) -> None:
+def test_giving_up_a_machine_with_work_requires_force_and_lists_the_work(
+    two: tuple[Node, Node], root: Identity
+) -> None:
     host, further = two
     deployment = running_on(further, host)
     vanish(further)
@@ -118,7 +118,9 @@ def test_its_work_is_named_and_ended_only_when_that_is_said(two: tuple[Node, Nod
     assert further.left_at is not None
 
 
-def test_the_service_of_a_standby_on_that_machine_goes_on(two: tuple[Node, Node], root: Identity) -> None:
+def test_service_keeps_running_when_the_machine_of_its_standby_is_given_up(
+    two: tuple[Node, Node], root: Identity
+) -> None:
     host, further = two
     nodes = {"here": {"allocations": ["one"], "peer": host.peer_id, "redundancy": 1}}
     deployment = world.submit(host, root, world.ensemble({"one": world.allocation("service")}, nodes=nodes))

@@ -41,7 +41,7 @@ def setting(**more: Any) -> dict[str, Any]:
     ("hour", "ends"),
     [(20, timedelta(hours=10)), (5, timedelta(hours=1)), (6, timedelta()), (12, timedelta())],
 )
-def test_the_hours_of_guests_end_in_the_zone_of_the_node(hour: int, ends: timedelta) -> None:
+def test_guest_hours_end_in_the_time_zone_of_the_node(hour: int, ends: timedelta) -> None:
     now = SUMMER + timedelta(hours=hour)
     assert find_next_closing(setting()[GUEST_HOURS], now) == now + ends
     always = parse_preferences({GUEST_HOURS: {"open": [{"from": "00:00", "to": "24:00"}]}})[0]
@@ -59,7 +59,7 @@ def test_only_guests_are_declined_and_only_outside_of_the_hours() -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"own": ["alice"]}, {"notice_s": -1}, {"notice_s": True}, {"often": 1}])
-def test_an_unclear_setting_is_refused(wrong: dict[str, Any]) -> None:
+def test_invalid_guest_hours_setting_is_refused(wrong: dict[str, Any]) -> None:
     assert parse_preferences({GUEST_HOURS: NIGHT | wrong})[1]
 
 
@@ -86,7 +86,7 @@ def hours(node: Node, begin: datetime, end: datetime, **more: Any) -> None:
     node.save()
 
 
-def test_guests_get_notice_then_stop_and_go_on_elsewhere(node: Node) -> None:
+def test_guest_work_is_notified_then_stopped_and_placed_elsewhere(node: Node) -> None:
     alice, bob = world.make_owner("alice"), world.make_owner("bob")
     own, guest = running(node, alice), running(node, bob)
     now = timezone.now()
@@ -116,7 +116,7 @@ def test_guests_get_notice_then_stop_and_go_on_elsewhere(node: Node) -> None:
 
 
 @pytest.mark.parametrize("noticed_before", [False, True])
-def test_a_task_that_completes_while_it_stops_is_done(node: Node, noticed_before: bool) -> None:
+def test_task_that_completes_during_eviction_counts_as_completed(node: Node, noticed_before: bool) -> None:
     guest = running(node, world.make_owner(), "task")
     row, now = guest.allocations.get(), timezone.now()
     world.make_node()

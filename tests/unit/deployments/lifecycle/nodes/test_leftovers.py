@@ -37,7 +37,7 @@ def aged() -> None:
     Allocation.objects.update(started_at=then)
 
 
-def test_all_is_well_and_nothing_is_touched() -> None:
+def test_consistent_ledger_is_left_unchanged() -> None:
     node = world.make_node()
     running(node)
     aged()
@@ -46,7 +46,7 @@ def test_all_is_well_and_nothing_is_touched() -> None:
     assert not NodeEvent.objects.exists()
 
 
-def test_lines_and_ports_of_nobody_are_freed_once_they_are_old() -> None:
+def test_orphaned_reservations_and_ports_are_freed_once_they_are_old() -> None:
     node, other = world.make_node(), world.make_node()
     row, foreign = running(node), running(other)
     PortReservation.objects.create(node=node, port=20_000, allocation_id=row.pk)
@@ -63,7 +63,7 @@ def test_lines_and_ports_of_nobody_are_freed_once_they_are_old() -> None:
     assert repair_ledger(node, timezone.now()) == []
 
 
-def test_what_runs_without_a_line_is_counted_again() -> None:
+def test_missing_reservation_of_a_running_allocation_is_recreated() -> None:
     node = world.make_node()
     row = running(node)
     before = Reservation.objects.values("cpu_centicores", "ram_bytes", "disk_bytes", "state", "owner").get()

@@ -108,7 +108,7 @@ def test_paused_work_waits_while_the_owner_fills_the_machine(node, paused):
     assert list_states(paused) == ["running"]
 
 
-def test_paused_work_does_not_hold_up_what_may_leave(node):
+def test_paused_work_does_not_block_allocations_that_can_move(node):
     ensemble = tree(lab=make_workspace(), web=make_workspace())
     ensemble["nodes"] = {
         "a": {"allocations": ["lab"]},
@@ -144,7 +144,7 @@ def test_operator_can_move_services_with_a_drain(node):
     assert deployment.allocations.get().node == other
 
 
-def test_version_without_a_place_does_not_cost_the_files(node, paused):
+def test_update_that_cannot_be_placed_keeps_the_paused_containers(node, paused):
     changed(paused, tree(lab=make_workspace(2)))
     for _ in range(3):
         ask_again(paused)
@@ -152,7 +152,7 @@ def test_version_without_a_place_does_not_cost_the_files(node, paused):
 
 
 @pytest.mark.parametrize("whole", [True, False])
-def test_stop_ends_the_wait(node, paused, whole):
+def test_stopping_paused_work_ends_its_wait_for_the_machine(node, paused, whole):
     if whole:
         request_deployment_stop(paused, "enough")
     else:
@@ -166,7 +166,7 @@ def test_stop_ends_the_wait(node, paused, whole):
 
 
 @with_provider
-def test_job_that_a_provider_gives_back_continues_there(here, there):
+def test_job_evicted_by_a_provider_resumes_on_that_provider(here, there):
     Peer.objects.update(version=SLEEP_SINCE)
     deployment = played_site.running(here, there, allocations=tree(one=make_workspace())["allocations"])
     played_site.steps(deployment)

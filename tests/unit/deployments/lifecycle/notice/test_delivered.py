@@ -125,7 +125,7 @@ def listen(site: House, hooks: Webhooks) -> dict[str, str]:
 
 
 @pytest.mark.long
-def test_each_kind_reaches_servers_that_were_down_and_a_repeat_has_the_same_id(
+def test_each_notice_kind_is_delivered_after_an_outage_and_retries_keep_the_id(
     site: House, settings, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     settings.EMAIL_BACKEND, settings.FIREWALL = SITE_BACKEND, False

@@ -33,7 +33,7 @@ def all_said() -> list[str]:
     ("limit_h", "ran_h", "left_h"),
     [(10, 7.5, None), (10, 8, 2), (10, 10, None), (240, 200, None), (240, 216, 24)],
 )
-def test_time_is_nearly_used_in_its_last_fifth_and_at_most_a_day_before_its_end(
+def test_time_limit_warning_starts_in_the_last_fifth_and_at_most_a_day_early(
     limit_h: float, ran_h: float, left_h: float | None
 ) -> None:
     began = datetime(2026, 1, 1, tzinfo=UTC)
@@ -43,7 +43,7 @@ def test_time_is_nearly_used_in_its_last_fifth_and_at_most_a_day_before_its_end(
 
 
 @pytest.mark.parametrize("subject", ["It", "one"])
-def test_the_end_of_a_running_time_is_announced_once(site: House, subject: str) -> None:
+def test_approaching_time_limit_is_announced_once(site: House, subject: str) -> None:
     running(site, one() | {"max_runtime": "10h"} if subject == "It" else one(max_runtime="10h"))
     notify_of_runtime_limits(timezone.now() + timedelta(hours=7))
     assert all_said() == []
@@ -54,7 +54,7 @@ def test_the_end_of_a_running_time_is_announced_once(site: House, subject: str) 
     ]
 
 
-def test_a_full_quota_of_disk_is_told_again_after_it_was_freed(site: House) -> None:
+def test_disk_quota_notice_repeats_after_the_quota_was_freed(site: House) -> None:
     set_quota(None, {"disk_bytes": GIB, "gpus": 0})
     for expected in (1, 2):
         row = running(site, one())
@@ -69,7 +69,7 @@ def test_a_full_quota_of_disk_is_told_again_after_it_was_freed(site: House) -> N
     assert client.get(Notice.objects.latest("pk").path).status_code == 200
 
 
-def test_a_job_that_takes_all_cores_each_night_is_one_notice_in_a_week(site: House) -> None:
+def test_job_that_takes_all_cores_nightly_causes_one_notice_a_week(site: House) -> None:
     set_quota(site.person, {"cpu_centicores": 50})
     for day, expected in ((0, 1), (1, 1), (8, 1), (9, 2)):
         row = running(site, one())
@@ -79,7 +79,7 @@ def test_a_job_that_takes_all_cores_each_night_is_one_notice_in_a_week(site: Hou
         notify_of_quota_use(timezone.now() + timedelta(days=day))
 
 
-def test_a_run_that_is_watched_may_take_the_whole_quota_quietly(site: House) -> None:
+def test_watched_run_may_use_the_whole_quota_without_a_notice(site: House) -> None:
     set_quota(site.person, {"deployments": 1})
     record_owner_view(site.person, running(site, one()))
     notify_of_quota_use(timezone.now())
@@ -88,7 +88,7 @@ def test_a_run_that_is_watched_may_take_the_whole_quota_quietly(site: House) -> 
     assert len(all_said()) == 1
 
 
-def test_sharing_again_and_again_is_one_notice(site: House) -> None:
+def test_repeated_sharing_causes_one_notice(site: House) -> None:
     row = running(site, one())
     for level in (Level.SEE, None, Level.USE):
         share_deployment(row, "root", level, actor=site.person, path="/dms/node/deployment/share")
@@ -96,7 +96,7 @@ def test_sharing_again_and_again_is_one_notice(site: House) -> None:
     assert all_said() == ["shared: person has shared job with you. You may see it: state, log and figures."]
 
 
-def test_the_members_of_a_team_are_told_but_not_the_one_who_shares(site: House) -> None:
+def test_team_members_are_notified_except_the_person_who_shares(site: House) -> None:
     team = Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="vision")
     for member in (site.person, site.root):
         TeamMembership.objects.create(team=team, identity=member, role=Role.objects.get(name="deployer"))
@@ -105,7 +105,7 @@ def test_the_members_of_a_team_are_told_but_not_the_one_who_shares(site: House) 
     assert all_said()[0].endswith("It is shared with the team lab/vision.")
 
 
-def test_a_service_that_stays_unhealthy_for_a_minute_is_told_once_each_time(site: House) -> None:
+def test_service_unhealthy_for_a_minute_notifies_once_per_episode(site: House) -> None:
     row, now = running(site, one("service")), timezone.now()
     looks = [
         (0, False),

@@ -50,7 +50,7 @@ def browser(site: House, who: str = "person") -> Client:
     return client
 
 
-def test_an_end_is_told_once_after_a_wait_and_leads_to_its_page(site: House) -> None:
+def test_end_is_notified_once_after_a_delay_and_links_to_its_page(site: House) -> None:
     completes(running(site, one()))
     assert events.list_events_to_notify(timezone.now() - timedelta(seconds=1)) == []
     (line,) = events.list_events_to_notify(timezone.now() + timedelta(minutes=1))
@@ -62,14 +62,14 @@ def test_an_end_is_told_once_after_a_wait_and_leads_to_its_page(site: House) -> 
     assert not Notice.objects.exists()
 
 
-def test_a_failure_is_one_notice_without_the_words_of_the_workload(site: House) -> None:
+def test_failure_is_one_notice_without_workload_output(site: House) -> None:
     row = running(site, one())
     crashes(row)
     assert causes.SECRET in row.reason
     assert told() == [FAILED]
 
 
-def test_a_worker_that_dies_while_it_tells_loses_nothing(
+def test_notice_is_not_lost_if_the_worker_dies_while_sending(
     site: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     crashes(running(site, one()))
@@ -79,7 +79,7 @@ def test_a_worker_that_dies_while_it_tells_loses_nothing(
     assert told() == [FAILED]
 
 
-def test_a_deployment_without_a_place_has_failed(site: House) -> None:
+def test_unplaced_deployment_is_notified_as_failed(site: House) -> None:
     running(site, one(resources=WHOLE_NODE | {"cpu": {"cores": 64}}))
     assert told() == ["failed: job has failed. It has got no place."]
 
@@ -104,7 +104,7 @@ def test_only_the_owner_at_a_terminal_or_a_page_in_front_counts_as_watching(
     assert told() == ([] if quiet else [FAILED])
 
 
-def test_a_watcher_who_left_before_the_end_is_told(site: House) -> None:
+def test_watcher_who_left_before_the_end_is_notified(site: House) -> None:
     row = running(site, one())
     assert browser(site).get(f"/api/v1/deployments/{row.pk}/", headers={"User-Agent": "dms-cli"}).json()
     crashes(row)
@@ -113,7 +113,7 @@ def test_a_watcher_who_left_before_the_end_is_told(site: House) -> None:
 
 @pytest.mark.parametrize("who", ["person", "root"])
 @pytest.mark.parametrize("whole", [True, False])
-def test_a_stop_is_told_unless_the_owner_asked_for_it(site: House, who: str, whole: bool) -> None:
+def test_stop_is_notified_unless_the_owner_requested_it(site: House, who: str, whole: bool) -> None:
     row, asker = running(site, one("service")), getattr(site, who)
     if whole:
         invoke(identity=asker, path="/dms/node/deployment/shutdown", payload={"ID": row.pk}, source="web")
@@ -128,7 +128,7 @@ def test_a_stop_is_told_unless_the_owner_asked_for_it(site: House, who: str, who
 @pytest.mark.parametrize(
     ("kind", "title"), [("service", "ended: job was stopped"), ("task", "failed: job has failed")]
 )
-def test_the_end_of_its_time_is_told_also_after_an_earlier_stop_by_the_owner(
+def test_time_limit_stop_is_notified_even_after_an_earlier_stop_by_the_owner(
     site: House, kind: str, title: str
 ) -> None:
     row = running(site, one(kind) | {"max_runtime": "1h"})
@@ -159,7 +159,7 @@ def test_a_crash_loop_is_one_notice_and_a_new_one_after_a_calm_hour(site: House)
         passes(minutes=5)
 
 
-def test_a_loop_that_uses_up_its_restarts_is_only_told_as_failed(site: House) -> None:
+def test_crash_loop_that_exhausts_its_restarts_is_notified_only_as_failed(site: House) -> None:
     row = running(site, one("service", failure_recovery="one_for_one"))
     for _ in range(NUMBERS.allocation_restarts_max):
         crashes(row)
@@ -168,7 +168,7 @@ def test_a_loop_that_uses_up_its_restarts_is_only_told_as_failed(site: House) ->
     assert told() == [FAILED]
 
 
-def test_copies_that_each_crash_once_are_no_loop(site: House) -> None:
+def test_replicas_that_each_crash_once_are_no_crash_loop(site: House) -> None:
     row = running(site, world.ensemble({name: world.allocation("service", **ALWAYS) for name in "abc"}))
     for name in "abc":
         crashes(row, name)
@@ -176,7 +176,7 @@ def test_copies_that_each_crash_once_are_no_loop(site: House) -> None:
     assert told() == []
 
 
-def test_a_service_that_stays_down_is_told_again_after_somebody_has_started_it(site: House) -> None:
+def test_stay_down_failure_is_notified_again_after_a_manual_start(site: House) -> None:
     row = running(site, world.ensemble({name: world.allocation("service") for name in ("one", "two")}))
     crashes(row)
     assert told() == [
@@ -190,7 +190,7 @@ def test_a_service_that_stays_down_is_told_again_after_somebody_has_started_it(s
     assert (row.status, told()) == ("Failed", [])
 
 
-def test_an_update_that_fails_is_told_as_gone_back_and_nothing_else(site: House) -> None:
+def test_failed_update_sends_only_a_rollback_notice(site: House) -> None:
     row = causes.badly_updated(site)
     assert (row.status, row.version.number) == ("Running", 1)
     assert told() == [
@@ -205,7 +205,7 @@ def test_an_update_that_pauses_after_its_failure_is_one_notice(site: House, orde
     assert notice.startswith("failed: job has paused its update. Version 2 did not come up.")
 
 
-def test_an_update_that_works_is_quiet(site: House) -> None:
+def test_successful_update_sends_no_notice(site: House) -> None:
     row = running(site, updating.tree(web=updating.service()))
     updating.changed(row, updating.tree(web=updating.service(2)))
     updating.played(row)
@@ -213,7 +213,7 @@ def test_an_update_that_works_is_quiet(site: House) -> None:
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
-def test_leaving_the_queue_is_told_when_it_gets_a_place(site: House, cancelled: bool) -> None:
+def test_queued_deployment_is_notified_when_it_gets_placed(site: House, cancelled: bool) -> None:
     first = running(site, one(resources=WHOLE_NODE), site.root)
     row = running(site, one(), queue=True)
     assert row.queued_at is not None
@@ -241,7 +241,7 @@ def test_all_tries_to_leave_a_drained_node_are_one_notice(site: House, drain: di
     assert ("Save your work" in notice) == ("NoticeSeconds" in drain)
 
 
-def test_a_disk_limit_that_comes_near_is_one_notice(site: House) -> None:
+def test_approaching_disk_limit_sends_one_notice(site: House) -> None:
     allocation = running(site, one()).allocations.get()
     for used in (50, 81, 96):
         warn_near_disk_limit(allocation, used, 100, place=lambda: f"the folder /{causes.SECRET}")
@@ -250,7 +250,7 @@ def test_a_disk_limit_that_comes_near_is_one_notice(site: House) -> None:
 
 
 @pytest.mark.parametrize("hours", [0, 2])
-def test_idle_gpus_are_told_if_the_node_ends_their_holder(site: House, hours: int) -> None:
+def test_idle_gpu_notice_is_sent_only_if_the_node_will_stop_the_holder(site: House, hours: int) -> None:
     allocation = running(site, one()).allocations.get()
     Node.objects.update(preferences={IDLE_GPUS: hours})
     samples(allocation, timezone.now(), 0)
@@ -260,7 +260,7 @@ def test_idle_gpus_are_told_if_the_node_ends_their_holder(site: House, hours: in
 
 
 @pytest.mark.sqlite
-def test_the_sweep_does_not_read_the_lines_that_were_told() -> None:
+def test_sweep_query_uses_the_index_of_unnotified_events() -> None:
     with CaptureQueriesContext(connection) as queries:
         events.list_events_to_notify(timezone.now())
     with connection.cursor() as cursor:
@@ -277,7 +277,7 @@ def test_the_failed_runs_of_a_schedule_are_one_notice_until_one_completes(site: 
 
 
 @pytest.mark.parametrize("columns", [{"series": "array:1"}, {"site": "did:key:zOther"}])
-def test_tasks_of_arrays_and_jobs_of_other_sites_leave_nothing_to_tell(
+def test_array_tasks_and_jobs_of_other_sites_leave_no_pending_notices(
     site: House, columns: dict[str, str]
 ) -> None:
     row = running(site, one())
@@ -287,7 +287,7 @@ def test_tasks_of_arrays_and_jobs_of_other_sites_leave_nothing_to_tell(
     assert not DeploymentEvent.objects.filter(untold=True).exists()
 
 
-def test_a_deleted_deployment_is_quiet(site: House) -> None:
+def test_deleted_deployment_sends_no_notice(site: House) -> None:
     row = running(site, one())
     crashes(row)
     invoke(identity=site.person, path="/dms/node/deployment/delete", payload={"ID": row.pk}, source="web")
@@ -304,7 +304,7 @@ def reported(there: Provider, row: Deployment, **facts: Any) -> None:
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 @pytest.mark.parametrize("release", [CHANGING])
 class TestOnAnotherSite:
-    def test_a_failure_is_told_without_the_words_of_the_provider(self, here: House, there: Provider) -> None:
+    def test_remote_failure_notice_omits_text_from_the_provider(self, here: House, there: Provider) -> None:
         row = played_site.running(here, there)
         reported(there, row, status="failed", reason=causes.SECRET, detail=causes.SECRET)
         played_site.steps(row)
@@ -319,12 +319,12 @@ class TestOnAnotherSite:
         assert notice.startswith("restarting: ")
         assert notice.endswith("killed for memory.")
 
-    def test_the_notice_of_its_owners_is_passed_on(self, here: House, there: Provider) -> None:
+    def test_eviction_notice_from_a_provider_reaches_the_owner(self, here: House, there: Provider) -> None:
         row = played_site.running(here, there, allocations={"one": world.allocation()})
         reported(there, row, must_leave="box is for its owners from Mon 08:00 UTC")
         assert kinds() == ["must_move"]
 
-    def test_work_on_a_lost_site_has_to_move(self, here: House, there: Provider) -> None:
+    def test_work_on_a_lost_site_gets_a_must_move_notice(self, here: House, there: Provider) -> None:
         played_site.running(here, there, spec={"failure_recovery": "redeploy"})
         played_site.silent_for(timedelta(minutes=5))
         (notice,) = told()

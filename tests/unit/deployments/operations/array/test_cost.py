@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sqlite  # it counts the steps of SQLite's machine
-def test_the_database_works_no_more_for_a_task_after_hundreds_have_ended(
+def test_database_cost_per_task_does_not_grow_after_hundreds_have_ended(
     people: People,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

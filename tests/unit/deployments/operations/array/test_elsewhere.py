@@ -40,9 +40,7 @@ def completes(there: Provider, deployment: Deployment) -> None:
     deployment_advance(deployment.pk)
 
 
-def test_the_try_of_a_silent_site_no_longer_counts_when_the_site_is_back(
-    array: Batch, there: Provider
-) -> None:
+def test_attempt_on_a_silent_site_is_ignored_when_the_site_returns(array: Batch, there: Provider) -> None:
     first = array.task(0).deployment
     silent_for(timedelta(minutes=2))
     array.feed(later_s=30)
@@ -54,7 +52,7 @@ def test_the_try_of_a_silent_site_no_longer_counts_when_the_site_is_back(
     assert second != first.pk
 
 
-def test_a_task_goes_on_elsewhere_although_this_site_was_down(array: Batch, there: Provider) -> None:
+def test_remote_task_continues_after_this_site_was_down(array: Batch, there: Provider) -> None:
     silent_for(timedelta(hours=1))
     array.feed()
     reports(there, array.task(0).deployment)
@@ -93,7 +91,7 @@ def test_an_array_waits_while_the_price_is_above_the_limit(here: House, there: P
     assert array.task(8).state == "waiting"
 
 
-def test_the_first_in_the_queue_asks_at_once_for_room_that_was_freed_elsewhere(
+def test_head_of_the_queue_immediately_requests_bids_for_remotely_freed_capacity(
     here: House, there: Provider
 ) -> None:
     take_work(here)

@@ -61,7 +61,7 @@ def test_only_a_few_tasks_of_a_long_array_are_deployments(site: People) -> None:
     assert Deployment.objects.count() == 4 + NUMBERS.array_queued_max
 
 
-def test_a_task_finds_its_index_and_its_line_as_plain_text(site: People) -> None:
+def test_task_gets_its_index_and_line_as_literal_environment_values(site: People) -> None:
     array = batch(site, "", Lines=["", "${secret:key} $HOME"])
     spec = load_version_ensemble(array.task(2).deployment.version_id).allocations["main"]
     assert spec.workload.document()["environment"] == [
@@ -72,7 +72,7 @@ def test_a_task_finds_its_index_and_its_line_as_plain_text(site: People) -> None
     assert not list_allocation_secrets(spec)
 
 
-def test_a_worker_that_dies_while_it_submits_leaves_no_second_try(
+def test_worker_dying_during_submission_creates_no_duplicate_attempt(
     site: People, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def dies(array: Array) -> None:
@@ -102,7 +102,7 @@ def test_a_batch_of_tasks_wakes_the_engine_once_and_then_the_array_once(
     assert sent.count((FEED_TASK, array.key)) == 1
 
 
-def test_other_people_go_before_the_tasks_that_wait(site: People) -> None:
+def test_work_of_other_users_goes_before_waiting_tasks(site: People) -> None:
     array = batch(site, "0-99")
     other = world.submit(site.node, site.identity("charlie"), TASK, queue=True)
     deployment_advance(other.pk)
@@ -146,7 +146,7 @@ def test_retry_refuses_a_size_that_no_task_would_get(site: People) -> None:
         ask(array.owner, "array/retry", ID="sweep", RAMBytes=1 << 29)
 
 
-def test_a_task_is_done_when_its_results_are_here_and_holds_no_place_meanwhile(site: People) -> None:
+def test_task_frees_its_slot_early_and_is_done_once_results_arrive(site: People) -> None:
     array = batch(site, "0-1%1")
     array.coming.add(array.task(0).deployment_id)
     array.end(0)
@@ -204,7 +204,7 @@ def test_tasks_wait_for_the_quota_of_their_owner(site: People) -> None:
     assert (array.row.state, array.row.reason) == ("completed", "")
 
 
-def test_an_array_that_cannot_go_on_for_a_day_is_given_up(site: People) -> None:
+def test_array_that_is_blocked_for_a_day_fails(site: People) -> None:
     array = batch(site, "0-2%1")
     set_quota(array.owner, {"deployments": 0})
     array.end(0)
@@ -239,7 +239,7 @@ def test_services_and_tasks_beyond_the_whole_quota_are_refused(site: People) -> 
     assert not Array.objects.exists()
 
 
-def test_the_end_is_one_notice_unless_the_owner_watches(site: People) -> None:
+def test_array_end_sends_one_notice_unless_the_owner_watches(site: People) -> None:
     watched = batch(site, "0")
     ask(watched.owner, "info/array", ID=watched.key, Watching=True)
     watched.finish()
@@ -259,7 +259,7 @@ def test_lists_leave_the_tasks_out_unless_they_are_asked_for(site: People) -> No
     assert client.get("/api/v1/deployments/", {"series": array.row.series}).json()["total"] == 2
 
 
-def test_the_tries_stay_as_long_as_their_array(site: People) -> None:
+def test_task_attempts_are_kept_as_long_as_their_array(site: People) -> None:
     array = batch(site, "0-1")
     array.finish()
     for verb in ("delete", "start"):
@@ -270,7 +270,7 @@ def test_the_tries_stay_as_long_as_their_array(site: People) -> None:
     assert (prune_old_arrays(later), prune_old_deployments(later), ArrayTask.objects.count()) == (1, 2, 0)
 
 
-def test_only_an_ended_array_is_deleted_and_its_tries_go_with_it(site: People) -> None:
+def test_only_an_ended_array_can_be_deleted_and_its_attempts_go_with_it(site: People) -> None:
     array = batch(site, "0-1")
     with pytest.raises(Refusal, match="still runs"):
         ask(array.owner, "array/delete", ID="sweep")
@@ -328,7 +328,7 @@ def test_the_files_of_an_array_stay_while_a_task_may_still_run(site: People, tmp
     assert digest not in list_file_digests_in_use()
 
 
-def test_a_command_for_deployments_says_that_the_name_is_an_array(site: People) -> None:
+def test_deployment_command_on_an_array_name_hints_that_it_is_an_array(site: People) -> None:
     array = batch(site, "0")
     for person, told in (("bob", True), ("charlie", False)):
         with pytest.raises(Refusal) as caught:

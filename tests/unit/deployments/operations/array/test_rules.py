@@ -49,14 +49,14 @@ def test_indices_are_single_numbers_ranges_and_steps(text: str, indices: list[in
         ("0-99999,100000", "at most 100,000 tasks"),
     ],
 )
-def test_bad_indices_are_refused_with_the_fault(text: str, fault: str) -> None:
+def test_invalid_indices_are_refused_with_a_reason(text: str, fault: str) -> None:
     with pytest.raises(Refusal) as caught:
         ArrayTaskSet.parse(text)
     assert fault in caught.value.detail
     assert caught.value.hint
 
 
-def test_a_line_has_its_number_as_index_and_a_blank_one_no_task() -> None:
+def test_line_number_is_the_task_index_and_blank_lines_are_skipped() -> None:
     lines = ["a", "", " b c ", "  ", "d"]
     assert ArrayTaskSet.parse("%2", lines) == ArrayTaskSet({1: "a", 3: " b c ", 5: "d"}, 2)
     assert ArrayTaskSet.parse("2-3", lines).lines == {3: " b c "}
@@ -112,18 +112,20 @@ def ended(outcome: str, **more: object) -> TaskTry:
         (ended("stopped"), TryVerdict.CANCELLED),
     ],
 )
-def test_a_try_counts_only_when_its_log_and_results_are_here(found: TaskTry, verdict: TryVerdict) -> None:
+def test_attempt_counts_only_once_its_log_and_results_have_arrived(
+    found: TaskTry, verdict: TryVerdict
+) -> None:
     assert found.verdict is verdict
 
 
-def test_a_task_that_keeps_losing_its_machine_fails_at_last() -> None:
+def test_task_that_keeps_losing_its_machine_eventually_fails() -> None:
     found = [
         derive_task_state(TryVerdict.LOST, failures=0, losses=n, retries=0, stopping=False) for n in (5, 6)
     ]
     assert found == ["waiting", "failed"]
 
 
-def test_the_pause_doubles_up_to_ten_minutes() -> None:
+def test_retry_delay_doubles_up_to_ten_minutes() -> None:
     assert [compute_retry_pause_s(10, failures) for failures in (1, 2, 3, 100)] == [10, 20, 40, 600]
     assert compute_retry_pause_s(3600, 3) == 3600
 
@@ -159,7 +161,7 @@ def test_any_text_is_a_grid_or_is_refused(axes, indices):
         ([f"{name}={'1,' * 99}1" for name in "ABCDEFGH"], "at most"),
     ],
 )
-def test_a_wrong_grid_says_what_is_wrong(axes, words):
+def test_invalid_grid_is_refused_with_a_reason(axes, words):
     with pytest.raises(Refusal, match=words):
         ArrayTaskSet.parse("", None, axes)
 

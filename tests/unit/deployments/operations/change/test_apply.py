@@ -27,7 +27,7 @@ def fates(plan: dict[str, Any]) -> dict[str, str]:
     return {one["name"]: one["fate"] for one in plan["Difference"]["allocations"]}
 
 
-def test_the_request_of_the_original_replaces_only_what_differs(scene: Scene) -> None:
+def test_update_request_of_the_original_dms_replaces_only_changed_allocations(scene: Scene) -> None:
     scene.run(shop())
     before, document = serving(scene), serialize_ensemble(world.parse_or_refuse(shop(service("web:2")))[0])
     answer = scene.ask("update", EnsembleID=scene.key, Ensemble=document)
@@ -39,13 +39,13 @@ def test_the_request_of_the_original_replaces_only_what_differs(scene: Scene) ->
     assert (scene.row.status, scene.history()) == ("Running", [(2, "up"), (1, "replaced")])
 
 
-def test_the_same_ensemble_makes_no_version(scene: Scene) -> None:
+def test_unchanged_ensemble_creates_no_version(scene: Scene) -> None:
     scene.run(shop())
     assert not scene.plan(shop())["Changed"]
     assert (scene.apply(shop())["Changed"], scene.history()) == (False, [(1, "up")])
 
 
-def test_a_change_that_replaces_nothing_is_a_version(scene: Scene) -> None:
+def test_change_that_replaces_no_instance_still_creates_a_version(scene: Scene) -> None:
     scene.run(shop())
     before = serving(scene)
     tree = shop(service(more={"depends_on": ["db"]})) | {"metadata": {"name": "shop", "stage": "live"}}
@@ -55,7 +55,7 @@ def test_a_change_that_replaces_nothing_is_a_version(scene: Scene) -> None:
     assert (serving(scene), scene.row.metadata["stage"], scene.history()[0]) == (before, "live", (2, "up"))
 
 
-def test_a_plan_names_gaps_and_what_stays_and_stores_nothing(scene: Scene) -> None:
+def test_plan_lists_downtime_and_unchanged_parts_without_storing_anything(scene: Scene) -> None:
     scene.run(shop(old=service(more={"volumes": ["cache:/c"]})))
     plan = scene.plan(shop(db=service("db:2", more={"volumes": ["shop_data:/data"]}), new=service()))
     assert fates(plan) == {"web": "stays", "db": "changes", "new": "comes", "old": "goes"}
@@ -66,7 +66,7 @@ def test_a_plan_names_gaps_and_what_stays_and_stores_nothing(scene: Scene) -> No
 
 
 @pytest.mark.parametrize(("cores", "fits"), [(1.75, True), (2, False)])
-def test_a_plan_counts_the_room_of_what_it_replaces_but_not_of_what_stays(
+def test_plan_credits_capacity_of_replaced_instances_but_not_of_kept_ones(
     scene: Scene, cores: float, fits: bool
 ) -> None:
     scene.run(shop(service(cores=1)))
@@ -74,7 +74,7 @@ def test_a_plan_counts_the_room_of_what_it_replaces_but_not_of_what_stays(
     assert (plan["Fits"], not plan["Reasons"]) == (fits, fits)
 
 
-def test_a_version_that_fails_goes_back_and_names_its_instance(scene: Scene) -> None:
+def test_failed_version_rolls_back_and_names_the_failed_instance(scene: Scene) -> None:
     scene.run(shop())
     before = serving(scene)
     scene.apply(shop(service("broken")))
@@ -127,7 +127,9 @@ def test_canaries_wait_for_promote(scene: Scene) -> None:
 @pytest.mark.parametrize(
     ("image", "history"), [("web:1", [(1, "up")]), ("web:2", [(2, "up"), (1, "replaced")])]
 )
-def test_an_ended_deployment_starts_again(scene: Scene, image: str, history: list[tuple[int, str]]) -> None:
+def test_applying_to_an_ended_deployment_starts_it_again(
+    scene: Scene, image: str, history: list[tuple[int, str]]
+) -> None:
     scene.run(shop())
     scene.ask("shutdown", ID=scene.key)
     assert scene.refusal("update", EnsembleID=scene.key, Ensemble=shop()).code == "deployment_stopping"
@@ -139,7 +141,7 @@ def test_an_ended_deployment_starts_again(scene: Scene, image: str, history: lis
     assert scene.row.allocations.get(name="web").workload.document()["image"] == image
 
 
-def test_the_second_editor_of_a_version_learns_who_has_changed_what(scene: Scene) -> None:
+def test_concurrent_edit_is_refused_with_the_other_authors_changes(scene: Scene) -> None:
     scene.run(shop())
     scene.apply(shop(service("web:2")), scene.root, BaseVersion=1)
     refusal = scene.refusal("update", EnsembleID=scene.key, Ensemble=shop(service(cores=1)), BaseVersion=1)
@@ -150,7 +152,7 @@ def test_the_second_editor_of_a_version_learns_who_has_changed_what(scene: Scene
     )
 
 
-def test_a_version_that_comes_between_the_check_and_the_lock_is_not_overwritten(scene: Scene) -> None:
+def test_version_applied_between_check_and_lock_is_not_overwritten(scene: Scene) -> None:
     scene.run(shop())
     change = build_version_change(
         scene.row, scene.alice, world.parse_or_refuse(shop(service(cores=1)))[0], source=""
@@ -160,7 +162,7 @@ def test_a_version_that_comes_between_the_check_and_the_lock_is_not_overwritten(
         apply_version_change(change, now=timezone.now())
 
 
-def test_a_name_means_one_deployment_of_the_caller(scene: Scene) -> None:
+def test_deployment_name_resolves_among_the_callers_own_deployments(scene: Scene) -> None:
     tree = shop(db=None)
     first = scene.ask("update/plan", Ensemble=tree)
     assert (first["ID"], first["Name"], fates(first), first["Fits"]) == ("", "shop", {"web": "comes"}, True)
@@ -198,7 +200,7 @@ def priced(scene: Scene) -> Scene:
     return scene
 
 
-def test_the_price_is_that_of_the_whole_version_before_and_after(priced: Scene) -> None:
+def test_plan_shows_the_price_of_the_whole_version_before_and_after(priced: Scene) -> None:
     plan = priced.plan(shop(service(cores=0.5)))
     assert [plan[when]["words"] for when in ("PriceBefore", "PriceAfter")] == [
         "3 EUR an hour",
@@ -223,7 +225,7 @@ def test_only_a_price_that_rises_above_the_limit_needs_an_agreement(priced: Scen
     assert priced.ask("update", Agreed=True, **dearer)["Changed"]
 
 
-def test_an_administrator_moves_nothing_to_a_machine_above_the_owners_limit(priced: Scene) -> None:
+def test_administrator_cannot_move_work_above_the_owners_price_limit(priced: Scene) -> None:
     dear = Node.objects.filter(pk=world.make_node().pk)
     dear.update(name="dear", price={"amount": "9", "currency": "EUR"})
     priced.ask("price/limit", Limit={"amount": "5", "currency": "EUR"})
@@ -234,7 +236,7 @@ def test_an_administrator_moves_nothing_to_a_machine_above_the_owners_limit(pric
     assert priced.ask("move", priced.root, **asked)["To"] == "dear"
 
 
-def test_each_start_of_an_ended_deployment_meets_the_owners_limit(priced: Scene) -> None:
+def test_restarting_an_ended_deployment_checks_the_owners_price_limit(priced: Scene) -> None:
     priced.ask("share", ID=priced.key, With="bob", Level="manage")
     priced.ask("shutdown", ID=priced.key)
     priced.work()

@@ -23,7 +23,7 @@ def lines(before: dict[str, Any], after: dict[str, Any]) -> list[str]:
     return list(format_difference_lines(asdict(between(before, after))))
 
 
-def test_each_cause_is_named_with_its_old_and_new_value() -> None:
+def test_each_changed_field_is_listed_with_old_and_new_value() -> None:
     old = service(environment=["A=1", "B=2", "C=3"], cmd=["run", "a b"], more={"max_runtime": "1h"})
     new = service("web:2", environment=["A=1", "B=", "D=4"], cmd=["run", "c"], more={"max_runtime": "2h"})
     new["resources"]["ram"]["size"] = "1GiB"
@@ -61,7 +61,7 @@ def test_each_cause_is_named_with_its_old_and_new_value() -> None:
         {"more": {"keys": [{"type": "ssh", "file": "ssh-rsa hunter2"}]}},
     ],
 )
-def test_what_looks_like_a_secret_is_named_without_its_value(params: dict[str, Any]) -> None:
+def test_secret_looking_field_is_listed_without_its_value(params: dict[str, Any]) -> None:
     for found in (between(shop(), shop(service(**params))), between(shop(service(**params)), shop())):
         assert found.allocations[0].members
         assert "hunter2" not in repr(found)
@@ -72,7 +72,7 @@ def test_the_name_of_a_secret_is_shown() -> None:
     assert "    secret_environment.PASSWORD: ${secret:A} -> ${secret:B}" in lines(before, after)
 
 
-def test_a_public_port_is_a_gap_that_the_order_avoids() -> None:
+def test_public_port_causes_downtime_unless_the_order_is_start_first() -> None:
     def public(web: Any) -> dict[str, Any]:
         tree = shop(web)
         tree["nodes"]["here"]["ports"] = [{"public": 8080, "private": 80, "allocation": "web"}]
@@ -94,7 +94,7 @@ def test_the_order_of_allocations_is_no_difference() -> None:
     assert not between(tree, turned)
 
 
-def test_a_long_text_shows_the_word_that_has_changed() -> None:
+def test_difference_of_a_long_text_shows_the_changed_word() -> None:
     (member,) = diff_fields(*({"cmd": f"{'word ' * 100}{last} end"} for last in ("old", "new")))
     assert member.before.endswith("word old end") and member.after.endswith("word new end")
     assert len(member.after) < 100

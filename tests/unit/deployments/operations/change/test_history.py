@@ -28,7 +28,7 @@ def go_through(scene: Scene, *images: str) -> None:
         scene.work()
 
 
-def test_a_rollback_passes_over_versions_that_never_were_up(scene: Scene) -> None:
+def test_rollback_skips_versions_that_were_never_up(scene: Scene) -> None:
     scene.run(shop())
     assert scene.refusal("update/rollback", ID=scene.key).code == "no_earlier_version"
     go_through(scene, "web:2", "broken", "web:4")
@@ -52,7 +52,7 @@ def test_a_rollback_passes_over_versions_that_never_were_up(scene: Scene) -> Non
     assert scene.refusal("update/rollback", ID=scene.key, To=9).status == 404
 
 
-def test_a_stopped_deployment_goes_back_to_what_it_ran(scene: Scene) -> None:
+def test_stopped_deployment_rolls_back_to_its_last_running_version(scene: Scene) -> None:
     scene.run(shop())
     database = scene.row.allocations.get(name="db").pk
     scene.ask("shutdown", ID=scene.key)
@@ -72,7 +72,7 @@ def test_a_deployment_that_never_ran_launches_each_version_as_a_whole(scene: Sce
     assert (scene.row.status, scene.history()[0]) == ("Running", (3, "up"))
 
 
-def test_a_rollback_while_it_goes_back_goes_no_further(scene: Scene) -> None:
+def test_rollback_during_a_rollback_changes_nothing(scene: Scene) -> None:
     scene.run(shop())
     go_through(scene, "web:2")
     scene.apply(shop(service("web:3")))
@@ -85,7 +85,7 @@ def rest(scene: Scene, who: str) -> Client:
     return Client(headers={"authorization": f"Bearer {create_api_token(getattr(scene, who).user, 'test')}"})
 
 
-def test_those_who_only_see_a_deployment_read_no_value_of_an_old_version(scene: Scene) -> None:
+def test_viewers_cannot_read_values_of_old_versions(scene: Scene) -> None:
     scene.run(shop(service(environment=["DSN=hunter2"])))
     go_through(scene, "web:1")
     address = f"/api/v1/versions/{scene.row.versions.get(number=1).pk}/"
@@ -99,7 +99,7 @@ def test_those_who_only_see_a_deployment_read_no_value_of_an_old_version(scene: 
     assert (told("use"), told("manage")) == ([False, False], [True, True])
 
 
-def test_rest_changes_a_deployment_and_tells_its_update(scene: Scene) -> None:
+def test_rest_applies_a_version_and_reports_its_update(scene: Scene) -> None:
     scene.run(shop())
     client = rest(scene, "alice")
 
@@ -130,7 +130,7 @@ def test_rest_changes_a_deployment_and_tells_its_update(scene: Scene) -> None:
     )
 
 
-def test_retention_keeps_what_instances_and_rollbacks_need(
+def test_retention_keeps_versions_needed_by_instances_and_rollbacks(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (selectors, services):

@@ -61,7 +61,7 @@ def test_options_outlast_other_changes_and_cover_new_services(scene: Scene) -> N
     assert (list_peers(scene), load_ensemble(scene).max_runtime_s) == ({scene.node.peer_id}, 3600)
 
 
-def test_reset_removes_one_option_for_good_and_rollback_restores_it(scene: Scene) -> None:
+def test_reset_removes_one_option_permanently_and_rollback_restores_it(scene: Scene) -> None:
     deploy(scene, shop(), On=scene.node.peer_id, MaxRuntimeSeconds=3600)
     scene.apply(shop(), Reset=["placement"])
     scene.work()
@@ -97,7 +97,7 @@ def test_peer_that_is_taken_out_of_the_file_is_removed(scene: Scene) -> None:
     assert list_peers(scene) == {""}
 
 
-def test_move_names_the_files_and_apply_does_not_move_back(scene: Scene, other: Node) -> None:
+def test_move_lists_discarded_files_and_apply_does_not_move_back(scene: Scene, other: Node) -> None:
     deploy(scene, shop(db=None), On=scene.node.peer_id)
     move = scene.ask("move", ID=scene.key, To="other")
     assert (move["Notes"][0], move["DiscardsUnchanged"]) == (

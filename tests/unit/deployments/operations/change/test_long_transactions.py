@@ -72,7 +72,7 @@ def test_a_deployment_with_the_most_copies_never_holds_up_a_heartbeat(scene, lon
     assert longest()[0] < NUMBERS.node_beat_s, longest()
 
 
-def test_an_array_whose_process_died_while_it_stored_the_tasks_never_runs(scene, monkeypatch):
+def test_array_whose_creation_was_interrupted_never_runs(scene, monkeypatch):
     store = services._store_tasks
     monkeypatch.setattr(services, "TASK_BATCH_SIZE", 2)
     monkeypatch.setattr(

@@ -41,7 +41,9 @@ def translate_as_release_0_4() -> str:
         ("nfs", "run", {"Service": "web"}),
     ],
 )
-def test_new_work_is_refused_with_the_alternative(scene: Scene, kind, behavior, fields) -> None:
+def test_new_work_with_a_network_share_is_refused_with_an_alternative(
+    scene: Scene, kind, behavior, fields
+) -> None:
     with pytest.raises(Refusal, match=r"shop_media.*NFS or CIFS") as refusal:
         scene.ask(behavior, Ensemble=translate_project(kind=kind), **fields)
     assert "allow host_paths" in refusal.value.hint
@@ -55,7 +57,7 @@ def test_share_is_refused_only_once_a_service_mounts_it(scene: Scene) -> None:
         scene.ask("update", EnsembleID="shop", Ensemble=translate_project())
 
 
-def test_existing_deployment_is_applied_started_and_rolled_back(scene: Scene) -> None:
+def test_existing_deployment_with_a_share_can_be_updated_started_and_rolled_back(scene: Scene) -> None:
     def play(behavior: str, **fields: object) -> list[tuple[str, str]]:
         scene.ask(behavior, **fields)
         played(deployment := Deployment.objects.get())
@@ -71,7 +73,7 @@ def test_existing_deployment_is_applied_started_and_rolled_back(scene: Scene) ->
     assert scene.ask("new", Ensemble=translate_project(), Replace=True)["EnsembleID"]
 
 
-def test_existing_schedule_can_be_changed(scene: Scene) -> None:
+def test_existing_schedule_with_a_share_can_be_changed(scene: Scene) -> None:
     scene.ask("schedule/set", Ensemble=translate_as_release_0_4(), When="0 3 * * *")
     answer = scene.ask("schedule/set", Ensemble=translate_project(2), When="0 3 * * *", Replace=True)
     assert not answer["Created"]

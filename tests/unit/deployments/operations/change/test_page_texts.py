@@ -60,7 +60,7 @@ def test_only_the_lines_of_changed_values_change() -> None:
     assert "# more to come" in edited
 
 
-def test_a_command_of_several_lines_is_changed_only_in_the_text() -> None:
+def test_multiline_command_is_editable_only_in_the_source_text() -> None:
     edited = write_service_settings(
         TEXT, {"web": {"command": ["sh", "-c", "a\nb"]}, "db": {"command": ["sleep", 5]}}
     )
@@ -69,7 +69,7 @@ def test_a_command_of_several_lines_is_changed_only_in_the_text() -> None:
     assert ("command" in db.fixed, db.values["command"]) == (False, "sleep 5")
 
 
-def test_a_service_gets_a_size_of_its_own_where_it_shared_one() -> None:
+def test_editing_a_shared_size_gives_the_service_its_own_size() -> None:
     edited = write_service_settings(TEXT, {"web": {"ram": "1 GiB"}})
     sizes = {
         name: one.resources.ram_bytes
@@ -79,7 +79,7 @@ def test_a_service_gets_a_size_of_its_own_where_it_shared_one() -> None:
     assert "# the shop" in edited
 
 
-def test_a_value_does_not_reach_another_service_through_an_alias() -> None:
+def test_edited_value_does_not_leak_to_another_service_through_a_yaml_alias() -> None:
     text = TEXT.replace("    execution:\n", "    execution: &same\n").replace(
         '{type: docker, image: "db:1"}', "*same"
     )
@@ -107,7 +107,7 @@ def texts() -> list[str]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_form_reads_back_what_it_has_written_and_nothing_else_changes(seed: int) -> None:
+def test_form_edits_round_trip_and_change_nothing_else(seed: int) -> None:
     chance = random.Random(seed)
     pieces = ["a", " ", '"', "'", "#", ": ", "\n", "\\", "é", "\u2028", "- ", "&x", "{", "$$"]
     for text in texts():
@@ -137,7 +137,7 @@ def test_the_form_reads_back_what_it_has_written_and_nothing_else_changes(seed: 
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_each_row_of_a_difference_has_the_numbers_of_its_line(seed: int) -> None:
+def test_each_diff_row_has_the_correct_line_numbers(seed: int) -> None:
     chance = random.Random(seed)
     old = [f"line {n}" for n in range(40)]
     new = [line for one in old for line in chance.choices([[one], [], [one, "more"]], [20, 1, 1])[0]]
@@ -149,7 +149,7 @@ def test_each_row_of_a_difference_has_the_numbers_of_its_line(seed: int) -> None
     assert len(old) + found.added - found.removed == len(new)
 
 
-def test_changes_of_different_lines_are_merged_and_those_of_one_line_are_not() -> None:
+def test_three_way_merge_combines_different_lines_and_rejects_conflicts() -> None:
     assert merge_three_way("a\nb\nc\n", "A\nb\nc\n", "a\nb\nC\nd\n") == "A\nb\nC\nd\n"
     assert merge_three_way("a\nb\n", "A\nb\n", "A\nb\n") == "A\nb\n"
     assert merge_three_way("a\nb\n", "A\nb\n", "Z\nb\n") is None

@@ -51,7 +51,7 @@ def pages(scene: Scene) -> Pages:
     return Pages(scene)
 
 
-def test_a_review_changes_nothing_and_has_the_changes_of_form_and_text(scene: Scene, pages: Pages) -> None:
+def test_review_shows_form_and_text_changes_without_applying_them(scene: Scene, pages: Pages) -> None:
     source = scene.row.source.replace("db:1", "db:2")
     shown = pages.post("change/", source=source, base=1, **field("image", "web:1", "web:2"))
     page = shown.content.decode()
@@ -64,7 +64,7 @@ def test_a_review_changes_nothing_and_has_the_changes_of_form_and_text(scene: Sc
         assert "&lt;b&gt;both&lt;/b&gt;" in pages.get(path)
 
 
-def test_the_command_of_the_form_becomes_words_of_the_text(scene: Scene, pages: Pages) -> None:
+def test_command_from_the_form_is_stored_as_an_argument_list(scene: Scene, pages: Pages) -> None:
     shown = pages.post("change/", source=scene.row.source, base=1, **field("command", "", "sh -c 'a > b'"))
     web = parse_ensemble(shown.context["draft"].text).require_ensemble().allocations["web"]
     assert list(web.workload.document()["cmd"]) == ["sh", "-c", "a > b"]
@@ -82,7 +82,7 @@ def test_the_command_of_the_form_becomes_words_of_the_text(scene: Scene, pages: 
         (field("image", "web:1", "web:2") | {"source": "allocations: ["}, "The text has a problem."),
     ],
 )
-def test_a_wrong_value_is_named_and_kept(
+def test_invalid_value_is_reported_and_kept_in_the_form(
     scene: Scene, pages: Pages, changed: dict[str, str], said: str
 ) -> None:
     answer = pages.client.post(pages.base + "change/", {"source": scene.row.source, "base": 1} | changed)
@@ -112,7 +112,7 @@ def test_a_review_shows_a_price_only_if_another_site_takes_part(scene: Scene) ->
     assert "EUR an hour" in review()
 
 
-def test_a_draft_takes_in_what_somebody_has_applied_meanwhile(scene: Scene, pages: Pages) -> None:
+def test_draft_merges_a_version_applied_meanwhile(scene: Scene, pages: Pages) -> None:
     mine = scene.row.source.replace("web:1", "web:2")
     scene.apply(json.loads(scene.row.source.replace("db:1", "db:2")), scene.root, Note="newer db")
     shown = pages.post("change/", 409, source=mine, base=1, apply=1, note="mine")
@@ -122,7 +122,7 @@ def test_a_draft_takes_in_what_somebody_has_applied_meanwhile(scene: Scene, page
     assert scene.row.version.number == 2
 
 
-def test_a_draft_stays_as_it_is_if_somebody_has_changed_the_same_line(scene: Scene, pages: Pages) -> None:
+def test_draft_is_kept_unchanged_on_a_conflicting_edit(scene: Scene, pages: Pages) -> None:
     mine = scene.row.source.replace("web:1", "web:2")
     scene.apply(shop(service("web:3")), scene.root)
     shown = pages.post("change/", source=mine, base=1)
@@ -149,7 +149,7 @@ def test_a_button_for_an_earlier_update_leaves_the_newer_one_alone(scene: Scene,
     assert scene.history()[0] == (3, "cancelled")
 
 
-def test_a_rollback_is_reviewed_with_a_word_about_volumes(scene: Scene, pages: Pages) -> None:
+def test_rollback_review_warns_that_volumes_are_not_reverted(scene: Scene, pages: Pages) -> None:
     scene.apply(shop(service("web:2")))
     scene.work()
     assert "/rollback/1/" in pages.get("versions/")
@@ -163,11 +163,11 @@ def test_a_rollback_is_reviewed_with_a_word_about_volumes(scene: Scene, pages: P
 @pytest.mark.parametrize(
     "path", ["rollback/9/", "versions/?after=9", "versions/?before=x", "change/?from=" + "9" * 30]
 )
-def test_a_version_that_is_not_there_is_not_found(pages: Pages, path: str) -> None:
+def test_unknown_version_returns_404(pages: Pages, path: str) -> None:
     pages.get(path, 404)
 
 
-def test_who_only_sees_a_deployment_gets_no_buttons_and_no_earlier_values(scene: Scene, pages: Pages) -> None:
+def test_viewer_gets_no_buttons_and_no_earlier_values(scene: Scene, pages: Pages) -> None:
     scene.apply(shop(service(environment=["OLD=taken-out"])))
     scene.work()
     scene.apply(shop(service("web:2")))
@@ -190,7 +190,7 @@ def test_no_page_has_the_value_of_a_secret(scene: Scene, pages: Pages) -> None:
     assert "open-sesame" not in pages.get() + pages.get("details/")
 
 
-def test_the_move_page_offers_other_sites_to_those_who_see_them(scene: Scene, pages: Pages) -> None:
+def test_move_page_offers_other_sites_only_to_users_who_may_see_them(scene: Scene, pages: Pages) -> None:
     Peer.objects.create(did="did:key:z6MkLab", name="the lab")
     assert "the lab" not in pages.get("move/")
     scene.key = scene.ask("new", scene.root, Ensemble=shop(), Name="other")["EnsembleID"]
@@ -217,9 +217,7 @@ def test_a_move_is_reviewed_followed_and_cancelled(scene: Scene, pages: Pages) -
     assert scene.history() == [(1, "up")]
 
 
-def test_the_card_leads_to_a_form_without_text_that_changes_ports_and_volumes(
-    scene: Scene, pages: Pages
-) -> None:
+def test_service_card_links_to_a_form_that_edits_ports_and_volumes(scene: Scene, pages: Pages) -> None:
     assert "change/?only=web" in pages.get()
     form = pages.get("change/?only=web")
     assert 'id="source"' not in form and "service.db-" not in form

@@ -75,7 +75,7 @@ BEYOND = {
 
 
 @pytest.mark.parametrize("guest", ["bob", "root", "token"])
-def test_a_guest_adds_nothing_of_the_owner(shared: Scene, guest: str) -> None:
+def test_collaborator_cannot_add_resources_of_the_owner(shared: Scene, guest: str) -> None:
     token = apply_api_scope(Identity.objects.get(pk=shared.alice.pk), ApiTokenScope(deployment=shared.key))
     who = getattr(shared, guest, token)
     for what, one in BEYOND.items():
@@ -85,7 +85,7 @@ def test_a_guest_adds_nothing_of_the_owner(shared: Scene, guest: str) -> None:
     assert len(shared.history()) == 1
 
 
-def test_a_guest_changes_what_the_deployment_has_and_adds_what_is_free(shared: Scene) -> None:
+def test_collaborator_can_reuse_existing_resources_and_add_unowned_ones(shared: Scene) -> None:
     tree = shop(service(f"{APP}:2", **KNOWN), cache=service("redis:7", more=volume("shop_cache")))
     shared.apply(tree, shared.bob)
     shared.work()
@@ -95,7 +95,7 @@ def test_a_guest_changes_what_the_deployment_has_and_adds_what_is_free(shared: S
     assert shared.ask("info/history", ID=shared.key)["Versions"][0]["author_name"] == "bob"
 
 
-def test_a_guest_tries_a_new_volume_again_after_a_failure(
+def test_collaborator_can_retry_a_new_volume_after_a_failure(
     shared: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shared.apply(shop(service("broken", more=volume("shop_new"))), shared.bob)
@@ -106,14 +106,14 @@ def test_a_guest_tries_a_new_volume_again_after_a_failure(
     assert shared.refusal("update/plan", shared.bob, ID=shared.key, Ensemble=with_old).status == 403
 
 
-def test_a_secret_that_the_owner_has_taken_out_does_not_come_back_by_a_rollback(shared: Scene) -> None:
+def test_collaborator_cannot_restore_a_removed_secret_by_rollback(shared: Scene) -> None:
     shared.apply(shop(service(f"{APP}:1")))
     shared.work()
     assert "the secret SHOP" in shared.refusal("update/rollback", shared.bob, ID=shared.key).detail
     assert shared.ask("update/rollback", ID=shared.key)["Changed"]
 
 
-def test_a_guest_builds_from_their_own_uploads_only(shared: Scene, tmp_path: Path) -> None:
+def test_collaborator_builds_only_from_their_own_uploads(shared: Scene, tmp_path: Path) -> None:
     hers = uploaded(shared.alice, tmp_path, "FROM alpine\nRUN echo diary")
     refusal = shared.refusal("update", shared.bob, EnsembleID=shared.key, Ensemble=shop(service(build=hers)))
     assert refusal.code == "files_missing"
@@ -132,7 +132,7 @@ def test_a_guest_builds_from_their_own_uploads_only(shared: Scene, tmp_path: Pat
         "ARG BASE=reg.example/alice/other\nFROM $BASE",
     ],
 )
-def test_a_dockerfile_of_a_guest_reaches_no_private_image(
+def test_dockerfile_of_a_collaborator_cannot_use_private_images(
     shared: Scene, tmp_path: Path, dockerfile: str
 ) -> None:
     tree = shop(service(build=uploaded(shared.bob, tmp_path, dockerfile)))
@@ -140,7 +140,7 @@ def test_a_dockerfile_of_a_guest_reaches_no_private_image(
     assert any("may add the image" in reason.message for reason in refusal.reasons)
 
 
-def test_a_version_goes_on_when_the_right_of_its_author_has_ended(shared: Scene) -> None:
+def test_update_continues_after_its_author_loses_access(shared: Scene) -> None:
     shared.apply(shop(service(f"{APP}:2", **KNOWN)), shared.bob)
     shared.ask("share", ID=shared.key, With="bob", Level="use")
     for verb in ("update/cancel", "update/promote", "update/rollback", "update/plan"):
@@ -149,7 +149,7 @@ def test_a_version_goes_on_when_the_right_of_its_author_has_ended(shared: Scene)
     assert shared.history()[0] == (2, "up")
 
 
-def test_a_guest_sends_no_volume_to_another_machine(shared: Scene) -> None:
+def test_collaborator_cannot_move_a_volume_to_another_machine(shared: Scene) -> None:
     def on(peer: str) -> dict[str, Any]:
         tree = shop(service(f"{APP}:1"))
         tree["nodes"]["here"]["peer"] = peer

@@ -27,12 +27,12 @@ def images(scene: Scene) -> dict[str, str]:
     return {row.name: row.workload.document()["image"] for row in scene.row.allocations.exclude(name="db")}
 
 
-def test_a_rollback_says_that_it_undoes_only_a_scale(scene: Scene) -> None:
+def test_rollback_plan_notes_when_it_only_undoes_a_scaling(scene: Scene) -> None:
     scaled_after_a_release(scene)
     assert any("--keep-copies" in note for note in scene.ask("update/plan", ID=scene.key)["Notes"])
 
 
-def test_a_rollback_goes_back_a_release_and_keeps_the_copies(scene: Scene) -> None:
+def test_rollback_with_keep_copies_reverts_the_release_but_not_the_scale(scene: Scene) -> None:
     scaled_after_a_release(scene)
     plan = scene.ask("update/plan", ID=scene.key, KeepCopies=True)
     assert plan["To"] == 1 and any("migrate has completed, and runs again" in note for note in plan["Notes"])
@@ -40,7 +40,7 @@ def test_a_rollback_goes_back_a_release_and_keeps_the_copies(scene: Scene) -> No
     assert images(scene) == {"web": "web:1", "web-2": "web:1", "migrate": "web:1"}
 
 
-def test_a_rollback_can_leave_the_migration_alone(scene: Scene) -> None:
+def test_rollback_can_skip_a_completed_migration_task(scene: Scene) -> None:
     scaled_after_a_release(scene)
     ran = scene.row.allocations.values_list("pk", "attempt").get(name="migrate")
     scene.ask("update/rollback", ID=scene.key, To=1, SkipTasks=True)

@@ -38,7 +38,7 @@ def running(scene: Scene) -> dict[str, str]:
     return dict(scene.row.instances.filter(status="running").values_list("name", "pk"))
 
 
-def test_the_first_copy_and_its_neighbours_keep_their_instances(scene: Scene) -> None:
+def test_scaling_keeps_the_first_replica_and_other_services_running(scene: Scene) -> None:
     scene.run(shop(proxy=service(more={"depends_on": ["web"]})))
     first = running(scene)
     assert scale(scene, web=3)["Version"] == 2
@@ -51,7 +51,7 @@ def test_the_first_copy_and_its_neighbours_keep_their_instances(scene: Scene) ->
     assert not scale(scene, web=1)["Changed"]
 
 
-def test_the_same_compose_file_with_another_scale_does_the_same(scene: Scene) -> None:
+def test_changed_scale_in_a_compose_file_keeps_existing_replicas(scene: Scene) -> None:
     def text(count: int) -> Any:
         return translate_compose(f"services: {{my_web: {{image: web, scale: {count}}}}}", project="shop").text
 
@@ -65,7 +65,7 @@ def test_the_same_compose_file_with_another_scale_does_the_same(scene: Scene) ->
     assert not scene.apply(text(2))["Changed"]
 
 
-def test_a_service_comes_back_from_no_copies(scene: Scene) -> None:
+def test_service_scales_up_again_from_zero_replicas(scene: Scene) -> None:
     scene.run(shop(proxy=service(more={"depends_on": ["web"]})))
     before = serialize_ensemble(load_version_ensemble(scene.row.version_id))["V1"]["allocations"]["proxy"]
     scale(scene, web=0, proxy=2)
@@ -75,7 +75,7 @@ def test_a_service_comes_back_from_no_copies(scene: Scene) -> None:
     assert scene.row.ensemble["V1"]["allocations"]["proxy"] == before | {"copy_of": "proxy"}
 
 
-def test_the_text_shows_the_number_and_others_do_not_inherit_it(scene: Scene) -> None:
+def test_scaling_updates_the_source_text_without_affecting_other_services(scene: Scene) -> None:
     scene.run(ANCHORS)  # type: ignore[arg-type]
     scale(scene, web=2)
     assert running(scene).keys() == {"web", "web-2", "worker", "mail"}
@@ -83,21 +83,21 @@ def test_the_text_shows_the_number_and_others_do_not_inherit_it(scene: Scene) ->
     assert scene.row.version.note == "scale web=2"
 
 
-def test_the_text_keeps_its_comments(scene: Scene) -> None:
+def test_scaling_keeps_the_comments_of_the_source_text(scene: Scene) -> None:
     text = ANCHORS.replace("  worker: *small\n  mail: {<<: *small}\n", "").replace(", worker, mail", "")
     scene.run(text)  # type: ignore[arg-type]
     scale(scene, web=2)
     assert scene.row.source == text.replace("shop\n", "shop\n    replicas: 2\n")
 
 
-def test_what_the_site_has_added_stays(scene: Scene) -> None:
+def test_scaling_keeps_options_added_by_the_site(scene: Scene) -> None:
     scene.key = scene.ask("new", Ensemble=shop(), MaxRuntimeSeconds=3600)["EnsembleID"]
     scene.work()
     scale(scene, web=2)
     assert load_version_ensemble(scene.row.version_id).max_runtime_s == 3600
 
 
-def test_a_spread_copy_gets_a_node_of_its_own_and_the_first_stays(scene: Scene) -> None:
+def test_spread_replica_gets_its_own_node_and_the_first_stays(scene: Scene) -> None:
     scene.run(shop())
     plan = scene.ask("update/plan", ID=scene.key, Replicas={"web": 2}, Spread=True)
     assert plan["Notes"] == []
@@ -125,7 +125,7 @@ def test_scaling_does_not_promote_a_canary(scene: Scene) -> None:
         ({"web": 0, "db": 0}, "invalid_ensemble"),
     ],
 )
-def test_bad_numbers_make_no_version(scene: Scene, replicas: dict[str, Any], code: str) -> None:
+def test_invalid_replica_counts_create_no_version(scene: Scene, replicas: dict[str, Any], code: str) -> None:
     scene.run(shop())
     assert scene.refusal("update/scale", ID=scene.key, Replicas=replicas).code == code
     assert scene.row.versions.count() == 1

@@ -18,7 +18,7 @@ def plan_of(scene: Scene, **replicas: int):
     return scene.ask("update/plan", ID=scene.key, Replicas=replicas)
 
 
-def test_the_second_writer_is_asked_about_and_the_third_is_not(scene: Scene) -> None:
+def test_second_volume_writer_needs_confirmation_and_the_third_does_not(scene: Scene) -> None:
     scene.run(shop())
     assert not plan_of(scene, web=2)["SecondWriter"]
     plan = plan_of(scene, db=2)
@@ -30,13 +30,13 @@ def test_the_second_writer_is_asked_about_and_the_third_is_not(scene: Scene) -> 
     assert not plan_of(scene, db=3)["SecondWriter"]
 
 
-def test_a_first_version_with_two_writers_is_asked_about(scene: Scene) -> None:
+def test_first_version_with_two_volume_writers_needs_confirmation(scene: Scene) -> None:
     tree = shop(db=service(more={"volume": [DATA], "replicas": 2}))
     assert scene.ask("update/plan", Ensemble=tree)["SecondWriter"]
     assert "together" in str(scene.ask("new", Ensemble=tree)["Warnings"])
 
 
-def test_to_call_a_volume_shared_replaces_nothing_and_ends_the_question(scene: Scene) -> None:
+def test_marking_a_volume_shared_replaces_nothing_and_ends_the_warning(scene: Scene) -> None:
     scene.run(shop(db=service(more={"volume": [DATA]})))
     before = scene.row.allocations.get(name="db").pk
     scene.apply(shop(db=service(more={"volume": [DATA | {"shared": True}]})))
@@ -49,7 +49,7 @@ def test_to_call_a_volume_shared_replaces_nothing_and_ends_the_question(scene: S
     ("mount", "declared", "warnings"),
     [("data:/d", "", 1), ("data:/d:ro", "", 0), ("data:/d", "x-dms: {shared: true}", 0)],
 )
-def test_a_compose_file_says_it_at_the_volume_and_no_provider_hears_of_it(mount, declared, warnings) -> None:
+def test_shared_flag_of_a_compose_volume_is_read_and_not_sent_to_providers(mount, declared, warnings) -> None:
     text = (
         f"services: {{db: {{image: db, scale: 2, volumes: ['{mount}']}}}}\nvolumes: {{data: {{{declared}}}}}"
     )

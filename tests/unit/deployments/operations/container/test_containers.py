@@ -72,7 +72,7 @@ def stranger(node: Node, name: str = "database", container_id: str = "f00dfeed" 
     return ForeignContainer.objects.get(container_id=container_id)
 
 
-def test_start_is_a_deployment_of_one_allocation(place: Place) -> None:
+def test_starting_a_container_creates_a_deployment_with_one_allocation(place: Place) -> None:
     port = {"Public": 20_080, "Private": 80}
     resources = {"CPU": 0.25, "RAM": "128MiB", "Disk": "2GiB"}
     answer = place.ask(place.alice, "start", **START, Ports=[port], Resources=resources)
@@ -93,7 +93,7 @@ def test_start_is_a_deployment_of_one_allocation(place: Place) -> None:
     assert AuditEntry.objects.filter(path="/dms/node/container/start", outcome="allowed").count() == 1
 
 
-def test_start_takes_the_resources_as_answers_tell_them(place: Place) -> None:
+def test_start_accepts_resources_in_the_format_of_responses(place: Place) -> None:
     told = {
         "cpu": {"cores": 0.25, "threads": 4},
         "ram": {"size": 128 << 20},
@@ -110,7 +110,7 @@ def test_start_takes_the_resources_as_answers_tell_them(place: Place) -> None:
     )
 
 
-def test_list_shows_the_caller_s_own_and_an_administrator_all(place: Place) -> None:
+def test_list_shows_own_containers_and_all_to_an_administrator(place: Place) -> None:
     mine, theirs = place.running(place.alice), place.running(place.bob, Name="other")
     stranger(place.node)
     (item,) = place.ask(place.alice, "list")["Containers"]
@@ -131,7 +131,7 @@ def test_list_shows_the_caller_s_own_and_an_administrator_all(place: Place) -> N
 
 
 @pytest.mark.parametrize("by", ["execution_id", "pk", "name", "spelled", "container"])
-def test_stop_by_every_name_ends_its_deployment(place: Place, by: str) -> None:
+def test_stop_by_any_identifier_ends_the_deployment(place: Place, by: str) -> None:
     row = place.running(place.alice)
     names = {
         "spelled": str(row),
@@ -142,7 +142,7 @@ def test_stop_by_every_name_ends_its_deployment(place: Place, by: str) -> None:
     assert Deployment.objects.get(pk=row.deployment_id).stopping
 
 
-def test_a_stranger_finds_nothing_and_stops_nothing(place: Place) -> None:
+def test_other_user_can_neither_list_nor_stop_a_container(place: Place) -> None:
     row = place.running(place.alice)
     foreign = stranger(place.node)
     assert place.ask(place.bob, "list")["Containers"] == []
@@ -162,7 +162,7 @@ def test_a_foreign_container_is_refused_with_the_reason(place: Place, key: str) 
     assert "docker stop database" in refused.value.hint
 
 
-def test_what_has_ended_and_what_is_ambiguous_say_so(place: Place) -> None:
+def test_stop_refuses_ended_and_ambiguous_containers_with_a_reason(place: Place) -> None:
     first, second = place.running(place.alice), place.running(place.alice)
     with pytest.raises(Refusal, match="more than one") as refused:
         place.ask(place.alice, "stop", ExecutionID="web")
@@ -179,7 +179,7 @@ def test_what_has_ended_and_what_is_ambiguous_say_so(place: Place) -> None:
     [{}, {"Image": "No Image"}, {"Image": "a", "Name": "not_a_name"}, {"Image": "a", "Type": "cron"},
      {"Image": "a", "Resources": {"CPU": "many"}}, {"Image": "a", "Ports": [{"Private": 0}]}],
 )  # fmt: skip
-def test_what_cannot_be_started_is_refused_before_anything_is_written(
+def test_invalid_start_is_refused_without_creating_a_deployment(
     place: Place, payload: dict[str, Any]
 ) -> None:
     with pytest.raises(Refusal) as refused:
@@ -188,7 +188,7 @@ def test_what_cannot_be_started_is_refused_before_anything_is_written(
     assert not Deployment.objects.exists()
 
 
-def test_foreign_rows_follow_the_engine(place: Place) -> None:
+def test_external_container_rows_mirror_the_engine(place: Place) -> None:
     first = stranger(place.node, "a", "a" * 64)
     rows = [
         ForeignContainer(container_id="a" * 64, name="a", state="exited"),
@@ -202,7 +202,7 @@ def test_foreign_rows_follow_the_engine(place: Place) -> None:
 
 
 @given(st.text(max_size=80), st.lists(st.text(max_size=80), max_size=2))
-def test_every_name_that_is_made_up_is_one_that_an_ensemble_takes(image: str, command: list[str]) -> None:
+def test_every_generated_name_is_valid_in_an_ensemble(image: str, command: list[str]) -> None:
     name = derive_container_name(image, command)
     made = build_container_ensemble(
         name,
@@ -217,7 +217,7 @@ def test_every_name_that_is_made_up_is_one_that_an_ensemble_takes(image: str, co
     assert build_single_allocation_id("d", name) == f"d_here.{name}"
 
 
-def test_names_people_expect() -> None:
+def test_container_name_is_derived_from_image_or_command() -> None:
     assert derive_container_name("registry.example:5000/team/web:1.2", []) == "web"
     assert derive_container_name("nginx@sha256:abc", []) == "nginx"
     assert derive_container_name("", ["/usr/bin/env", "x"]) == "env"

@@ -79,7 +79,7 @@ def after_fetch(monkeypatch: pytest.MonkeyPatch, happen: Any) -> None:
     monkeypatch.setattr(redeploy, "build_hook_change", fetching)
 
 
-def test_a_push_during_the_fetch_gets_a_try_of_its_own(
+def test_push_during_the_fetch_is_processed_separately(
     hooked: Hooked, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     after_fetch(monkeypatch, lambda: (hooked.commit("late"), hooked.push()))
@@ -89,7 +89,7 @@ def test_a_push_during_the_fetch_gets_a_try_of_its_own(
     assert (hooked.states(), hooked.page()) == (["unchanged", "applied"], "late")
 
 
-def test_a_version_of_a_person_during_the_fetch_stays(
+def test_version_applied_by_a_user_during_the_fetch_is_kept(
     hooked: Hooked, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scene, tree = hooked.scene, hooked.tree()
@@ -104,7 +104,7 @@ def test_a_version_of_a_person_during_the_fetch_stays(
     assert "cache" in load_version_ensemble(scene.row.version_id).allocations
 
 
-def test_a_call_outlives_a_worker_that_dies(hooked: Hooked, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hook_call_survives_a_worker_crash(hooked: Hooked, monkeypatch: pytest.MonkeyPatch) -> None:
     def die() -> None:
         raise KeyboardInterrupt
 
@@ -117,7 +117,7 @@ def test_a_call_outlives_a_worker_that_dies(hooked: Hooked, monkeypatch: pytest.
     assert (hooked.states(), hooked.page()) == (["applied"], "second")
 
 
-def test_a_failed_call_is_tried_again_and_told_once(hooked: Hooked) -> None:
+def test_failed_hook_call_is_retried_and_notified_once(hooked: Hooked) -> None:
     hooked.scene.ask("secret/set", Name=hooked.secret, Secret="expired")
     hooked.commit("second")
     for delivery in "ab":
@@ -182,9 +182,7 @@ def test_a_call_runs_a_finished_task_again_within_its_time_limit(hooked: Hooked)
     assert load_version_ensemble(scene.row.version_id).max_runtime_s == 90
 
 
-def test_each_call_takes_the_image_that_a_tag_names_then(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_each_hook_call_resolves_image_tags_again(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     fixed = "db@sha256:" + "d" * 64
     scene.run(shop(db=service(fixed)))
     path = scene.ask("update/hook/new", ID=scene.key)["Path"]
@@ -210,7 +208,7 @@ def test_the_rate_limit_loses_no_push(hooked: Hooked, monkeypatch: pytest.Monkey
     assert hooked.states() == ["ignored", "ignored", "waiting"]
 
 
-def test_the_hook_passes_to_the_deployment_that_takes_over(hooked: Hooked) -> None:
+def test_hook_is_transferred_to_the_replacing_deployment(hooked: Hooked) -> None:
     scene, old = hooked.scene, hooked.scene.key
     scene.key = world.submit(scene.node, scene.alice, hooked.tree(), replace_same=True).pk
     assert Hook.objects.get().deployment_id == old

@@ -35,7 +35,7 @@ def fetch(top: Path, url: str, login: str) -> str:
     return fetch_git_commit(BundleStore(top / "store"), repository).commit
 
 
-def test_a_public_repository_gets_no_login(top: Path) -> None:
+def test_no_credentials_are_sent_to_a_public_repository(top: Path) -> None:
     seen: list[str] = []
     with serving(top, seen=seen) as url:
         fetch(top, url, "an expired token")
@@ -52,12 +52,12 @@ def test_a_login_does_not_follow_a_redirection_to_another_server(top: Path) -> N
         assert fetch(top, other, LOGIN) == git(top / "app", "rev-parse", "HEAD")
 
 
-def test_a_login_needs_encryption_unless_the_operator_has_named_the_host(top: Path) -> None:
+def test_credentials_need_https_unless_the_operator_allows_the_host(top: Path) -> None:
     urls = ("https://example.org/a", "http://127.0.0.1:3000/a", "http://example.org/a")
     assert list(map(can_send_login, urls)) == [True, True, False]
 
 
-def test_the_name_of_a_secret_fits_only_one_host() -> None:
+def test_login_secret_name_matches_only_one_host() -> None:
     assert Repository.parse("https://Example.org:8443/lab/train.git#main").login_secret_names == [
         "git.example.org_8443__lab__train",
         "git.example.org_8443__lab",
@@ -66,7 +66,7 @@ def test_the_name_of_a_secret_fits_only_one_host() -> None:
     assert Repository.parse("https://example.org__lab.other.org/train.git").login_secret_names == []
 
 
-def test_the_secret_of_a_repository_comes_before_that_of_its_host(hooked: Hooked) -> None:
+def test_repository_secret_takes_precedence_over_the_host_secret(hooked: Hooked) -> None:
     hooked.scene.ask("secret/set", Name=hooked.secret, Secret="another")
     hooked.scene.ask("secret/set", Name=f"{hooked.secret}__shop", Secret=f"git:{TOKEN}")
     assert hooked.scene.ask("files/git", Address=hooked.url)["Commit"] == git(

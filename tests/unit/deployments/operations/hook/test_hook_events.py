@@ -52,7 +52,7 @@ MAIN, DEV, TAG = ({"ref": f"refs/{name}"} for name in ("heads/main", "heads/dev"
         ({LAB: "Pipeline Hook"}, {"object_attributes": {"ref": "main", "status": "running"}}, [], False),
     ],
 )
-def test_an_event_counts_if_it_may_bring_something_new(
+def test_event_is_ignored_unless_it_may_bring_a_change(
     headers: dict[str, str], body: dict[str, Any], followed: list[str], counts: bool
 ) -> None:
     text = json.dumps(body | DEFAULT)
@@ -60,7 +60,7 @@ def test_an_event_counts_if_it_may_bring_something_new(
         assert (parse_hook_event(headers, sent.encode()).find_ignore_reason(followed) == "") == counts
 
 
-def test_any_body_gives_short_printable_words() -> None:
+def test_any_body_gives_a_short_printable_description() -> None:
     chance = random.Random(38)
     texts = ["\0\n\ud800" * 40, "refs/heads/" + "ä" * 300, "", 7, None, [], {"default_branch": "\0"}]
     for _ in range(500):
@@ -94,7 +94,7 @@ def run_of(name: str, path: str) -> dict[str, Any]:
         ({}, {}, True),
     ],
 )
-def test_with_a_named_workflow_only_that_and_a_bare_post_count(headers, body, counts) -> None:
+def test_named_workflow_limits_triggers_to_that_workflow_and_bare_posts(headers, body, counts) -> None:
     assert (
         parse_hook_event(headers, json.dumps(body).encode()).find_ignore_reason(["main"], "build.yml") == ""
     ) == counts

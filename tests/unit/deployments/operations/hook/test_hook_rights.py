@@ -30,7 +30,7 @@ def shared(hooked: Hooked) -> None:
     hooked.scene.ask("share", ID=hooked.scene.key, With="bob", Level="manage")
 
 
-def test_only_the_newest_address_works_and_only_with_post(hooked: Hooked) -> None:
+def test_only_the_newest_hook_url_works_and_only_with_post(hooked: Hooked) -> None:
     scene, first = hooked.scene, hooked.path
     assert scene.refusal("update/hook/new", ID=scene.key).code == "hook_exists"
     hooked.hook("renew")
@@ -41,7 +41,7 @@ def test_only_the_newest_address_works_and_only_with_post(hooked: Hooked) -> Non
     assert scene.refusal("update/hook/renew", ID=scene.key).code == "no_hook"
 
 
-def test_no_row_and_no_log_has_the_address_or_the_token(hooked: Hooked) -> None:
+def test_hook_secret_and_token_appear_in_no_row_or_log(hooked: Hooked) -> None:
     hooked.commit("second")
     hooked.push()
     hooked.sweep()
@@ -69,7 +69,7 @@ ENDS: dict[str, Callable[[Hooked], object]] = {
 
 
 @pytest.mark.parametrize("end", ENDS)
-def test_a_hook_ends_with_its_makers_right_also_for_a_call_that_waits(hooked: Hooked, end: str) -> None:
+def test_hook_and_its_waiting_calls_stop_when_the_creator_loses_access(hooked: Hooked, end: str) -> None:
     shared(hooked)
     hooked.scene.ask("secret/set", hooked.scene.bob, Name=hooked.secret, Secret=TOKEN)
     hooked.hook("renew", hooked.scene.bob)
@@ -84,7 +84,7 @@ def test_a_hook_ends_with_its_makers_right_also_for_a_call_that_waits(hooked: Ho
     )
 
 
-def test_the_hook_of_a_colleague_needs_their_own_login(hooked: Hooked) -> None:
+def test_hook_of_a_collaborator_needs_their_own_git_login(hooked: Hooked) -> None:
     shared(hooked)
     hooked.hook("renew", hooked.scene.bob)
     hooked.commit("second")
@@ -96,7 +96,7 @@ def test_the_hook_of_a_colleague_needs_their_own_login(hooked: Hooked) -> None:
     assert (hooked.page(), hooked.scene.row.version.author) == ("second", hooked.scene.bob.did)
 
 
-def test_an_origin_that_a_colleague_wrote_gets_no_login_until_the_hook_is_renewed(hooked: Hooked) -> None:
+def test_origin_set_by_a_collaborator_gets_no_login_until_the_hook_is_renewed(hooked: Hooked) -> None:
     scene = hooked.scene
     git(hooked.folder, "checkout", "-qb", "private")
     hooked.commit("not for bob")
@@ -119,7 +119,7 @@ def test_an_origin_that_a_colleague_wrote_gets_no_login_until_the_hook_is_renewe
     assert hooked.page() == "not for bob"
 
 
-def test_a_token_gets_no_more_through_a_hook_or_a_login_than_it_has(hooked: Hooked) -> None:
+def test_api_token_cannot_exceed_its_scope_through_a_hook_or_git_login(hooked: Hooked) -> None:
     scene, until = hooked.scene, timezone.now() + timedelta(days=1)
     alice = Identity.objects.get(pk=scene.alice.pk)
     bound = apply_api_scope(alice, ApiTokenScope(deployment=scene.key))

@@ -105,7 +105,7 @@ def state(row: Deployment) -> tuple[str, str]:
     return row.status, row.updates.last().state
 
 
-def test_a_move_copies_stops_copies_the_rest_starts_and_only_then_deletes(here: Node) -> None:
+def test_move_deletes_the_source_volume_only_after_the_target_has_started(here: Node) -> None:
     row, there = shop(here), another()
     move(row)
     assert places(row) == {"db": here, "web": here}
@@ -122,7 +122,7 @@ def test_a_move_copies_stops_copies_the_rest_starts_and_only_then_deletes(here: 
     assert {one.node for one in Reservation.objects.all()} == {there}
 
 
-def test_a_service_without_volumes_moves_without_a_gap(here: Node) -> None:
+def test_service_without_volumes_moves_without_downtime(here: Node) -> None:
     row, there = running(here, tree(web=service())), another()
     move_deployment(row, row.owner, "", (), now=timezone.now(), deadline_s=None)
     deployment_advance(row.pk)
@@ -161,7 +161,7 @@ def test_a_move_that_copies_waits_for_a_silent_target_until_its_deadline(here: N
     assert (given_up(2 * NUMBERS.update_silence_s), given_up(1201)) == (False, True)
 
 
-def test_a_move_whose_work_has_failed_meanwhile_is_not_called_done(here: Node) -> None:
+def test_move_is_undone_if_its_work_failed_meanwhile(here: Node) -> None:
     row, _ = running(here, tree(db=service(**DATA))), another()
     move(row)
     world.ended(row.allocations.get(), "exit_code", 1)
@@ -170,7 +170,7 @@ def test_a_move_whose_work_has_failed_meanwhile_is_not_called_done(here: Node) -
     assert row.updates.get().reason.startswith("nothing is left to move: here.db failed")
 
 
-def test_what_was_written_at_the_target_comes_back_with_a_move_that_fails(here: Node) -> None:
+def test_failed_move_copies_data_written_at_the_target_back(here: Node) -> None:
     row, there = shop(here), another()
     move(row)
     caught_up(row)
@@ -206,7 +206,7 @@ def test_a_move_whose_first_target_passes_the_data_on_leaves_only_the_last_copy(
     assert volumes() == {last}
 
 
-def test_a_cancelled_move_touches_nothing_that_runs(here: Node) -> None:
+def test_cancelled_move_leaves_running_instances_untouched(here: Node) -> None:
     row, _ = shop(here), another()
     before = set(row.allocations.values_list("pk", "attempt"))
     move(row)
@@ -232,9 +232,7 @@ def test_a_stop_after_the_target_has_run_keeps_its_copy(here: Node) -> None:
 
 
 @pytest.mark.parametrize("lost", [False, True])
-def test_a_finished_copy_that_never_ran_stays_only_if_its_source_is_out_of_reach(
-    here: Node, lost: bool
-) -> None:
+def test_unused_target_copy_is_kept_only_if_its_source_is_unreachable(here: Node, lost: bool) -> None:
     row, there = shop(here), another()
     move(row)
     caught_up(row)
@@ -248,7 +246,7 @@ def test_a_finished_copy_that_never_ran_stays_only_if_its_source_is_out_of_reach
     assert volumes() == ({here, there} if lost else {here})
 
 
-def test_a_move_names_the_volumes_of_a_node_of_which_nothing_runs(here: Node) -> None:
+def test_move_notes_that_volumes_of_an_idle_ensemble_node_stay_behind(here: Node) -> None:
     given = tree(db=service(**DATA), web=service())
     given["nodes"] = {"back": {"allocations": ["db"]}, "front": {"allocations": ["web"]}}
     row, _ = running(here, given), another()
@@ -273,7 +271,7 @@ def test_a_stopped_service_follows_its_volume_when_it_is_started(here: Node) -> 
     assert places(row) == {"db": there, "web": there}
 
 
-def test_another_peer_in_a_version_takes_the_volumes_along(here: Node) -> None:
+def test_changing_the_peer_in_a_version_moves_the_volumes_too(here: Node) -> None:
     row, there = shop(here), another()
     given = tree(db=service(**DATA), web=service(depends_on=["db"]))
     given["nodes"]["here"]["peer"] = there.peer_id
@@ -287,7 +285,7 @@ def test_another_peer_in_a_version_takes_the_volumes_along(here: Node) -> None:
     assert row.version.number == 3 and here.peer_id in row.source and there.peer_id not in row.source
 
 
-def test_a_volume_that_has_kept_a_move_away_is_not_deleted_with_the_deployment(here: Node) -> None:
+def test_volume_that_blocked_a_move_is_not_deleted_with_the_deployment(here: Node) -> None:
     row, there = shop(here), another()
     Volume.objects.create(node=there, owner=row.owner, folder="f", name="data")
     given = tree(db=service(**DATA), web=service(depends_on=["db"]))
@@ -298,7 +296,7 @@ def test_a_volume_that_has_kept_a_move_away_is_not_deleted_with_the_deployment(h
     assert [one.volume.node for one in list_leftover_volumes(row, [row.pk], row.owner)] == [here]
 
 
-def test_another_peer_under_another_name_of_the_node_is_refused_until_the_volumes_are_there(
+def test_changing_peer_and_node_name_together_is_refused_until_volumes_are_moved(
     here: Node,
 ) -> None:
     row, there = shop(here), another()
@@ -331,7 +329,7 @@ def test_a_move_may_follow_an_update_whose_old_instances_have_yet_to_end(here: N
     assert places(row) == {"web": there}
 
 
-def test_an_unknown_machine_is_refused_with_the_known_ones(here: Node) -> None:
+def test_move_to_an_unknown_machine_is_refused_and_lists_known_ones(here: Node) -> None:
     row, _ = shop(here), another()
     with pytest.raises(Refusal) as refused:
         move(row, "their")
@@ -368,7 +366,7 @@ def test_work_without_another_place_runs_until_its_notice_ends(here: Node) -> No
     assert places(row) == {"db": here, "web": here}
 
 
-def test_a_notice_is_withdrawn_with_its_drain(here: Node) -> None:
+def test_eviction_notice_is_withdrawn_when_the_drain_is_cancelled(here: Node) -> None:
     row, now = shop(here), timezone.now()
     mark_node_draining(here, reason="", actor="", now=now, move=True)
     sync_eviction_notices(Node.objects.get(pk=here.pk), now)
@@ -379,7 +377,7 @@ def test_a_notice_is_withdrawn_with_its_drain(here: Node) -> None:
     assert not row.updates.exists()
 
 
-def test_the_backups_of_a_volume_and_the_wish_for_none_follow_its_move(here: Node) -> None:
+def test_backups_and_backup_opt_out_follow_a_moved_volume(here: Node) -> None:
     row, there, source = shop(here), another(), Volume.objects.get()
     Snapshot.objects.create(restic_id="0", volume=source, node=here, owner=row.owner, folder="f", name="data")
     VolumeBackup.objects.create(volume=source, left_out=True)

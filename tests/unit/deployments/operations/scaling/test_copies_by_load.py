@@ -63,7 +63,7 @@ def lines(row):
 
 
 @pytest.mark.parametrize("spread", [False, True])
-def test_it_grows_shrinks_and_grows_again_without_a_version(site, spread):
+def test_replicas_scale_up_and_down_without_a_new_version(site, spread):
     row = running(site, model(spread=spread))
     first = row.instances.get()
     assert loaded(row, 6) == ["llm-1", "llm-2", "llm-3"]
@@ -80,13 +80,13 @@ def test_it_grows_shrinks_and_grows_again_without_a_version(site, spread):
     ]
 
 
-def test_a_service_without_http_follows_its_processor(site):
+def test_service_without_http_scales_by_cpu_load(site):
     row = running(site, model(autoscale={"max": 4, "cpu": 50}, cores=0.25))
     assert len(loaded(row, 0, cpu=24)) == 2
     assert len(loaded(row, 0, 1, cpu=12)) == 2
 
 
-def test_it_takes_as_many_copies_as_have_room(site):
+def test_scaling_up_stops_at_the_available_capacity(site):
     row = running(site, model(cores=0.9))
     for minute in (0, 0.2, 0.4):
         copies = loaded(row, 100, minute)
@@ -94,14 +94,14 @@ def test_it_takes_as_many_copies_as_have_room(site):
     assert "cannot be placed now" in lines(row)[-1]
 
 
-def test_it_grows_only_within_its_owners_quota(site):
+def test_scaling_up_stays_within_the_owners_quota(site):
     ask(site, "/dms/node/quota/set", Identity="alice", Cores=0.5)
     row = running(site, model())
     assert [len(loaded(row, 100, minute)) for minute in (0, 2, 4, 6)] == [2] * 4
     assert len(lines(row)) == 3 and "quota" in lines(row)[-1]
 
 
-def test_an_update_keeps_the_copies_that_have_a_place(site):
+def test_update_keeps_the_number_of_placed_replicas(site):
     row = running(site, model(cores=0.9))
     loaded(row, 4)
     loaded(row, 100, 1)
@@ -111,7 +111,7 @@ def test_an_update_keeps_the_copies_that_have_a_place(site):
     assert row.updates.get().state == "done"
 
 
-def test_other_bounds_replace_no_copy(site):
+def test_changing_the_bounds_replaces_no_replica(site):
     row = running(site, tree(llm=service(replicas=2)))
     before = set(row.instances.all())
     for autoscale in (BY_LOAD, {"max": 9, "cpu": 70}):
@@ -121,7 +121,7 @@ def test_other_bounds_replace_no_copy(site):
     assert row.version.number == 3
 
 
-def test_what_depends_on_it_waits_only_for_the_copies_that_are_wanted(site):
+def test_dependents_wait_only_for_the_wanted_replicas(site):
     row = running(site, tree(llm=service(autoscale=BY_LOAD), chat=service(wait_for={"llm": "healthy"})))
     assert loaded(row, 4) == ["chat", "llm-1", "llm-2"]
     changed(row, tree(llm=service(2, autoscale=BY_LOAD), chat=service(2, wait_for={"llm": "healthy"})))
@@ -129,13 +129,13 @@ def test_what_depends_on_it_waits_only_for_the_copies_that_are_wanted(site):
     assert row.updates.get().state == "done"
 
 
-def test_with_no_least_it_sleeps_and_wakes_with_one_copy(site):
+def test_service_with_minimum_zero_sleeps_and_wakes_with_one_replica(site):
     row = running(site, model(autoscale=BY_LOAD | {"min": 0}))
     loaded(row, 6)
     assert loaded(woken(fall_asleep(row)), 0, 1) == ["llm-1"]
 
 
-def test_a_copy_that_leaves_has_its_drain_period_until_the_deployment_stops(site):
+def test_removed_replica_has_a_drain_period_unless_the_deployment_stops(site):
     given = model()
     given["allocations"]["llm"]["execution"]["drain_period"] = "5m"
     row = running(site, given)
@@ -221,13 +221,13 @@ def test_a_drain_period_ends_with_the_guest_hours(site, monkeypatch):
         ]
 
 
-def test_scale_points_to_the_bounds(site):
+def test_manual_scale_of_an_autoscaled_service_is_refused(site):
     row = running(site, model())
     with pytest.raises(Refusal, match="follow its load"):
         site.ask(site.alice, "update/scale", ID=row.pk, Replicas={"llm": 2})
 
 
-def test_its_document_reads_back_and_a_provider_gets_none_of_it():
+def test_autoscale_settings_round_trip_and_are_not_sent_to_providers():
     ensemble = world.parse_or_refuse(model(autoscale=BY_LOAD | {"min": 0}))[0]
     assert parse_ensemble_document(serialize_ensemble(ensemble)).require_ensemble() == ensemble
     assert not extract_ensemble_part(ensemble, ["here"]).on_demand
@@ -245,6 +245,6 @@ def test_its_document_reads_back_and_a_provider_gets_none_of_it():
         (tree(llm=service(autoscale=BY_LOAD | {"min": 0}), chat=service()), "the whole deployment sleeps"),
     ],
 )
-def test_bounds_that_cannot_hold_are_refused_with_the_reason(given, said):
+def test_invalid_autoscale_bounds_are_refused_with_a_reason(given, said):
     with pytest.raises(Refusal, match=said):
         world.parse_or_refuse(given)

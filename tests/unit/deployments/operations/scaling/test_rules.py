@@ -34,7 +34,7 @@ def course(spec, loads, room=1_000):
 
 @seed(1)
 @given(SPECS, st.lists(LOADS, max_size=40), LOADS)
-def test_a_steady_load_ends_with_enough_copies_and_none_to_spare(spec, past, load):
+def test_steady_load_settles_at_enough_replicas_and_no_surplus(spec, past, load):
     (copies,) = set(course(spec, past + [load] * 60)[-30:])
     assert copies == spec.clamp_replicas(copies)
     assert copies == spec.max or load <= copies * spec.requests * TOLERANCE + 1e-9
@@ -43,7 +43,7 @@ def test_a_steady_load_ends_with_enough_copies_and_none_to_spare(spec, past, loa
 
 @seed(2)
 @given(SPECS, st.lists(st.one_of(LOADS, st.floats(0, 5), st.none()), min_size=30, max_size=120))
-def test_it_shrinks_only_to_what_has_sufficed_for_the_whole_time(spec, loads):
+def test_scale_down_only_to_a_count_that_sufficed_for_the_whole_window(spec, loads):
     copies = course(spec, loads)
     for number, (before, after) in enumerate(pairwise(copies), 1):
         if after < before:
@@ -54,17 +54,17 @@ def test_it_shrinks_only_to_what_has_sufficed_for_the_whole_time(spec, loads):
 
 @seed(3)
 @given(SPECS, LOADS, st.lists(st.floats(0.96, 1.04), min_size=1, max_size=8))
-def test_a_load_that_wavers_slowly_around_a_border_takes_no_copy_back(spec, load, factors):
+def test_load_oscillating_around_a_threshold_removes_no_replica(spec, load, factors):
     copies = course(spec, [load * factor for factor in factors for _ in range(20)])
     assert copies == sorted(copies)
 
 
 @seed(4)
 @given(SPECS, st.integers(3, 23))
-def test_it_finds_as_many_copies_as_have_room(spec, room):
+def test_replica_count_converges_to_the_available_capacity(spec, room):
     copies = course(spec, [1e6] * 150, room)
     assert copies == sorted(copies) and copies[-1] == min(room, spec.max)
 
 
-def test_it_grows_in_one_step():
+def test_scale_up_reaches_the_needed_count_in_one_step():
     assert course(AutoscaleSpec(max=10, requests=2), [1, 12]) == [1, 6]

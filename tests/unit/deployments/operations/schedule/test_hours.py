@@ -48,13 +48,13 @@ def test_the_same_deployment_stops_and_starts_by_its_hours(office: Clock) -> Non
     )
 
 
-def test_a_site_that_was_down_does_what_the_hours_say_now(office: Clock) -> None:
+def test_after_downtime_the_service_follows_the_current_hours(office: Clock) -> None:
     assert state_at(office, MONDAY_MORNING - timedelta(hours=3)) == "stopped"
     assert state_at(office, MONDAY_MORNING + timedelta(days=1, hours=3)) == "running"
 
 
 @pytest.mark.parametrize("resting", [False, True])
-def test_a_stop_by_hand_lasts(office: Clock, resting: bool) -> None:
+def test_manual_stop_is_not_undone_by_the_hours(office: Clock, resting: bool) -> None:
     office.at(FRIDAY_EVENING if resting else SECOND)
     office.scene.ask("shutdown", ID="shop")
     office.at(FRIDAY_EVENING + MINUTE)
@@ -62,7 +62,7 @@ def test_a_stop_by_hand_lasts(office: Clock, resting: bool) -> None:
     assert office.scene.ask("list/schedules")["Total"] == 0
 
 
-def test_a_start_by_hand_lasts_until_the_hours_end_again(office: Clock) -> None:
+def test_manual_start_lasts_until_the_hours_end_again(office: Clock) -> None:
     office.at(FRIDAY_EVENING)
     office.scene.ask("start", ID="shop")
     office.work()
@@ -71,14 +71,14 @@ def test_a_start_by_hand_lasts_until_the_hours_end_again(office: Clock) -> None:
 
 
 @pytest.mark.parametrize("image", ["web:1", "web:2"])
-def test_a_version_that_comes_at_night_runs_for_a_minute(office: Clock, image: str) -> None:
+def test_version_applied_outside_the_hours_runs_briefly_then_stops(office: Clock, image: str) -> None:
     office.at(FRIDAY_EVENING)
     office.scene.apply(shop(service(image)) | OFFICE)
     moments = (SECOND, 2 * MINUTE, MONDAY_MORNING)
     assert [state_at(office, moment) for moment in moments] == ["running", "stopped", "running"]
 
 
-def test_hours_end_with_a_pause_or_a_version_without_them(office: Clock) -> None:
+def test_hours_are_disabled_by_pausing_or_by_a_version_without_them(office: Clock) -> None:
     office.scene.ask("schedule/pause", ID="shop")
     assert state_at(office, FRIDAY_EVENING) == "running"
     assert office.scene.refusal("schedule/delete", ID="shop").code == "hours_of_a_service"
@@ -86,7 +86,7 @@ def test_hours_end_with_a_pause_or_a_version_without_them(office: Clock) -> None
     assert not Schedule.objects.exists()
 
 
-def test_a_refused_start_is_told_once_and_tried_again(office: Clock) -> None:
+def test_refused_start_is_notified_once_and_retried(office: Clock) -> None:
     scene = office.scene
     office.at(FRIDAY_EVENING)
     scene.ask("/dms/node/quota/set", scene.root, Identity="alice", Deployments=0)
@@ -114,7 +114,7 @@ def test_a_share_decides_who_sees_and_pauses_the_hours(office: Clock) -> None:
     assert scene.ask("schedule/pause", scene.bob, ID="shop")["Paused"]
 
 
-def test_another_site_gets_a_part_without_hours() -> None:
+def test_ensemble_part_sent_to_another_site_has_no_hours() -> None:
     assert not extract_ensemble_part(world.parse_or_refuse(shop() | OFFICE)[0], ["here"]).timing.hours
 
 

@@ -27,7 +27,7 @@ def volume(clock: Clock) -> Volume:
 
 
 @pytest.mark.parametrize("kind", ["schedule", "array"])
-def test_the_volume_and_the_image_of_later_work_stay(clock: Clock, volume: Volume, kind: str) -> None:
+def test_volume_and_image_of_planned_work_are_kept(clock: Clock, volume: Volume, kind: str) -> None:
     scene = clock.scene
     clock.set(tree=TREE) if kind == "schedule" else scene.ask("array/new", Ensemble=TREE, Indices="0-9")
     assert scene.ask(LIST)["Volumes"][0]["Later"] == [f"the {kind} nightly"]
@@ -36,7 +36,7 @@ def test_the_volume_and_the_image_of_later_work_stay(clock: Clock, volume: Volum
     assert list_pending_images(scene.node) == {"job:7"}
 
 
-def test_the_uploads_of_a_schedule_stay(clock: Clock) -> None:
+def test_uploads_of_a_schedule_are_kept(clock: Clock) -> None:
     scene, digest = clock.scene, "0" * 64
     Volume.objects.create(node=scene.node, owner=scene.alice, folder="f", name=".files")
     clock.set(tree=TREE)
@@ -49,16 +49,14 @@ def test_the_uploads_of_a_schedule_stay(clock: Clock) -> None:
     assert scene.refusal(DELETE, Name=".files").code == "volume_mounted"
 
 
-def test_an_older_copy_of_that_volume_can_go(clock: Clock, volume: Volume) -> None:
+def test_older_copy_of_a_scheduled_volume_can_be_deleted(clock: Clock, volume: Volume) -> None:
     clock.set(tree=TREE)
     copy = Volume.objects.create(node=world.make_node(), owner=volume.owner, folder="f", name=volume.name)
     clock.scene.ask(DELETE, Name="shop_data", ID=copy.pk)
     assert list(Volume.objects.filter(delete_wanted=False)) == [volume]
 
 
-def test_a_deployment_that_is_deleted_with_its_volumes_spares_that_of_a_schedule(
-    clock: Clock, volume: Volume
-) -> None:
+def test_deleting_a_deployment_with_volumes_spares_those_of_a_schedule(clock: Clock, volume: Volume) -> None:
     scene = clock.scene
     scene.run(shop())
     clock.set(tree=TREE)

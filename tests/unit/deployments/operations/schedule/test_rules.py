@@ -20,7 +20,7 @@ from tests.unit.deployments.operations.schedule.conftest import nightly
 FIRST = datetime(2027, 1, 1, tzinfo=UTC)
 
 
-def test_the_times_of_an_ensemble_survive_its_document():
+def test_ensemble_timing_survives_serialization():
     ensemble = parse_ensemble(
         json.dumps(nightly(schedule="@daily", time_zone="Asia/Tokyo", if_running="queue"))
     ).require_ensemble()
@@ -43,12 +43,12 @@ def test_the_times_of_an_ensemble_survive_its_document():
         ({"hours": "08:00-18:00"}, "hours", "only tasks"),
     ],
 )
-def test_wrong_times_are_an_error_at_their_member(root, path, told):
+def test_invalid_timing_is_reported_with_its_field_path(root, path, told):
     [error] = parse_ensemble(json.dumps(nightly(**root))).errors
     assert (error.path, told in error.message) == (path, True)
 
 
-def test_a_compose_file_has_its_times_at_the_top():
+def test_compose_file_allows_a_schedule_only_at_project_level():
     text = "x-dms: {schedule: '%s', time_zone: Europe/Berlin}\nservices: {job: {image: job}}"
     assert parse_ensemble(translate_compose(text % "0 3 * * *").text).require_ensemble().timing == Timing(
         "0 3 * * *", "", "Europe/Berlin"
@@ -66,7 +66,7 @@ def test_a_compose_file_has_its_times_at_the_top():
     st.booleans(),
     st.sampled_from([0, 1, 99, 100]),
 )
-def test_every_due_time_is_told_and_none_twice(if_running, if_missed, late_s, running, waiting):
+def test_every_due_time_is_reported_exactly_once(if_running, if_missed, late_s, running, waiting):
     timing = Timing("every 1h", "", "UTC", if_running, if_missed)
     found = compute_due_runs(
         timing, FIRST, FIRST + timedelta(seconds=late_s), running=running, waiting=waiting

@@ -25,7 +25,7 @@ HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 ONE = BEGIN.replace(hour=13, second=0)
 
 
-def test_a_run_is_a_deployment_that_knows_its_time(clock: Clock) -> None:
+def test_run_is_a_deployment_with_its_scheduled_time_in_the_environment(clock: Clock) -> None:
     assert (
         clock.set(tree=nightly(schedule="0 * * * *"), when="")["Schedule"]["Next"][0]
         == "2027-03-26T13:00:00Z"
@@ -76,7 +76,7 @@ def test_a_schedule_goes_on_after_a_wrong_date_was_corrected(clock: Clock) -> No
     assert clock.runs("%d %H:%M")[-1] == ("26 14:00", "started")
 
 
-def test_a_time_that_was_taken_for_missed_under_a_wrong_date_still_gets_its_run(clock: Clock) -> None:
+def test_time_marked_missed_under_a_wrong_date_still_gets_its_run(clock: Clock) -> None:
     clock.set()
     for moment in (ONE + 10 * DAY, BEGIN, ONE):
         clock.at(moment)
@@ -91,7 +91,7 @@ def test_a_time_that_was_taken_for_missed_under_a_wrong_date_still_gets_its_run(
         ("all", [("13:00", "started"), ("14:00", "started"), ("15:00", "started")]),
     ],
 )
-def test_a_site_that_was_down_makes_up_for_what_the_schedule_asks(clock: Clock, if_missed, expected) -> None:
+def test_missed_runs_after_downtime_follow_the_catch_up_policy(clock: Clock, if_missed, expected) -> None:
     clock.set(IfMissed=if_missed)
     for _ in range(4):
         clock.at(ONE + 2.5 * HOUR)
@@ -142,9 +142,7 @@ def test_a_worker_that_is_killed_at_any_write_leaves_one_run(clock: Clock) -> No
     assert last > 5
 
 
-def test_a_worker_that_is_overtaken_during_its_checks_makes_no_second_deployment(
-    clock: Clock, monkeypatch
-) -> None:
+def test_concurrent_workers_create_only_one_deployment_per_run(clock: Clock, monkeypatch) -> None:
     clock.set()
     checked = checks.check_run_price
 
@@ -168,7 +166,7 @@ def test_the_sweep_wakes_a_worker_at_the_due_second(clock: Clock, monkeypatch) -
     assert woken == [(key, 2), (key, 0)]
 
 
-def test_a_pause_has_no_runs_except_those_by_hand(clock: Clock) -> None:
+def test_paused_schedule_has_only_manual_runs(clock: Clock) -> None:
     clock.set()
     assert clock.scene.ask("schedule/pause", ID="nightly")["Next"] == []
     clock.at(ONE + HOUR / 2)
@@ -180,7 +178,7 @@ def test_a_pause_has_no_runs_except_those_by_hand(clock: Clock) -> None:
     assert clock.runs() == [("13:30", "started"), ("14:00", "started")]
 
 
-def test_old_runs_go_with_their_deployments_and_skipped_ones_push_out_no_log(
+def test_old_runs_are_pruned_with_their_deployments_and_skips_evict_no_logs(
     clock: Clock, monkeypatch
 ) -> None:
     monkeypatch.setattr(runs, "NUMBERS", replace(NUMBERS, schedule_runs_kept=2))
@@ -196,7 +194,7 @@ def test_old_runs_go_with_their_deployments_and_skipped_ones_push_out_no_log(
     assert Deployment.objects.filter(delete_wanted=False).count() == 2
 
 
-def test_a_deleted_schedule_takes_its_ended_runs_along_and_frees_the_other(clock: Clock) -> None:
+def test_deleting_a_schedule_deletes_ended_runs_and_detaches_running_ones(clock: Clock) -> None:
     clock.set()
     clock.at(ONE)
     clock.at(ONE + HOUR, work=False)
@@ -206,12 +204,12 @@ def test_a_deleted_schedule_takes_its_ended_runs_along_and_frees_the_other(clock
     assert not (Schedule.objects.exists() or ScheduleRun.objects.exists())
 
 
-def test_a_run_that_makes_its_schedule_skip_is_told_once(clock: Clock) -> None:
+def test_run_that_causes_skipped_times_is_notified_once(clock: Clock) -> None:
     clock.set()
     for hour in range(4):
         clock.at(ONE + hour * HOUR, work=False)
     assert list(Notice.objects.values_list("title", flat=True)) == ["nightly skips its times"]
 
 
-def test_a_run_that_takes_as_long_as_earlier_ones_does_not_hang() -> None:
+def test_run_of_usual_duration_is_not_considered_hung() -> None:
     assert not is_run_hung(3 * HOUR, [HOUR, 2 * HOUR]) and is_run_hung(5 * HOUR, [HOUR, 2 * HOUR])

@@ -31,7 +31,7 @@ def costs(amount: str) -> None:
     Node.objects.update(price={"amount": amount, "currency": "EUR"})
 
 
-def test_an_ensemble_with_a_schedule_is_no_single_deployment(clock: Clock) -> None:
+def test_ensemble_with_a_schedule_is_refused_as_a_plain_deployment(clock: Clock) -> None:
     assert clock.scene.refusal("new", Ensemble=nightly(schedule="@daily")).code == "ensemble_has_schedule"
 
 
@@ -58,7 +58,7 @@ def test_a_service_that_never_ends_gets_a_warning(clock: Clock) -> None:
     assert clock.set(tree=shop(), Replace=True, MaxRuntimeSeconds=60)["Warnings"] == []
 
 
-def test_a_replacement_keeps_the_runs_and_counts_from_the_next_one(clock: Clock) -> None:
+def test_replacing_a_schedule_keeps_past_runs_and_applies_from_the_next(clock: Clock) -> None:
     key = clock.set()["Schedule"]["ID"]
     clock.at(HOUR)
     assert clock.scene.refusal("schedule/set", Ensemble=nightly(), When="@daily").code == "schedule_exists"
@@ -74,7 +74,7 @@ def test_a_replacement_keeps_the_runs_and_counts_from_the_next_one(clock: Clock)
     assert [run["State"] for run in clock.shown()["Runs"]] == ["failed", "completed"]
 
 
-def test_a_change_of_times_leaves_the_rest(clock: Clock) -> None:
+def test_changing_the_times_keeps_the_other_settings(clock: Clock) -> None:
     clock.set("0 3 * * *", IfRunning="queue")
     changed = clock.scene.ask("schedule/change", ID="nightly", TimeZone="Europe/Berlin")
     assert (changed["IfRunning"], changed["Next"][:2]) == (
@@ -130,7 +130,7 @@ def test_others_see_and_change_a_schedule_only_through_its_team(clock: Clock) ->
     assert (state, "alice has the role viewer in the team lab/team" in reason) == ("refused", True)
 
 
-def test_a_run_has_the_rights_of_its_moment_and_refusals_in_a_row_are_one_notice(clock: Clock) -> None:
+def test_run_checks_current_rights_and_repeated_refusals_send_one_notice(clock: Clock) -> None:
     scene = clock.scene
     clock.set()
     scene.ask("/dms/user/role", scene.root, Name="alice", Role="viewer")
@@ -145,7 +145,7 @@ def test_a_run_has_the_rights_of_its_moment_and_refusals_in_a_row_are_one_notice
     assert Notice.objects.filter(to=scene.alice, kind="failed").count() == 2
 
 
-def test_a_run_has_the_quota_of_its_moment(clock: Clock) -> None:
+def test_run_is_checked_against_the_current_quota(clock: Clock) -> None:
     clock.set()
     clock.scene.ask("/dms/node/quota/set", clock.scene.root, Identity="alice", Deployments=0)
     state, reason = last(clock)

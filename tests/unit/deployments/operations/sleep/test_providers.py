@@ -34,7 +34,7 @@ def put_to_sleep(pair, there):
     assert (pair.parts.get().state, list(list_due_parts(timezone.now()))) == ("ended", [])
 
 
-def test_a_provider_hears_that_a_sleeper_is_stopped(pair, there):
+def test_provider_is_informed_when_a_sleeping_deployment_is_stopped(pair, there):
     put_to_sleep(pair, there)
     request_deployment_stop(pair, "enough")
     due = find_due_part_message(pair.parts.get(), timezone.now())
@@ -43,7 +43,7 @@ def test_a_provider_hears_that_a_sleeper_is_stopped(pair, there):
     assert (pair.parts.get().state, list(list_due_parts(timezone.now()))) == ("ended", [])
 
 
-def test_a_provider_hears_that_a_sleeper_without_kept_containers_is_deleted(pair, there):
+def test_provider_is_informed_when_a_sleeping_deployment_without_containers_is_deleted(pair, there):
     put_to_sleep(pair, there)
     removal.delete_ended_deployments([pair.pk], actor=pair.owner.did)
     due = find_due_part_message(pair.parts.get(), timezone.now())

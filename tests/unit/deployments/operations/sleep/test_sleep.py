@@ -80,7 +80,7 @@ def ask(site, path, **payload):
     return invoke(identity=site.admin, path=path, payload=payload, source="rest", node=site.node).wire()
 
 
-def test_the_owner_is_told_before_the_first_sleep_and_of_no_other(site):
+def test_owner_is_notified_only_before_the_first_sleep(site):
     row = running(site)
     look(row, 23)
     assert not Notice.objects.exists()
@@ -105,7 +105,7 @@ def test_the_owner_is_told_before_the_first_sleep_and_of_no_other(site):
         None,
     ],
 )
-def test_what_computes_or_is_not_measured_never_sleeps(site, activity):
+def test_busy_or_unmeasured_deployment_never_sleeps(site, activity):
     row = running(site)
     for hours in (1, 2, 3):
         look(row, hours * 60, activity)
@@ -113,7 +113,7 @@ def test_what_computes_or_is_not_measured_never_sleeps(site, activity):
     assert row.status == "Running" and not Notice.objects.exists()
 
 
-def test_a_little_traffic_counts_only_at_a_public_port():
+def test_low_traffic_counts_as_activity_only_on_a_public_port():
     spec = world.parse_or_refuse(notebook())[0].allocations["lab"]
     assert [is_busy(spec, InstanceActivity(0, 300), cores=1, public=public) for public in (True, False)] == [
         True,
@@ -138,7 +138,7 @@ def test_an_activity_needs_two_recent_samples_of_one_attempt(site):
     assert load_instance_activities([row], now) == {}
 
 
-def test_a_use_begins_the_time_anew(site):
+def test_use_resets_the_idle_timer(site):
     row = running(site)
     look(row, 25)
     record_deployment_uses([row.pk], timezone.now() + timedelta(minutes=29))
@@ -149,7 +149,7 @@ def test_a_use_begins_the_time_anew(site):
     assert row.sleeping
 
 
-def test_it_wakes_in_its_container_and_at_its_price(site):
+def test_wake_reuses_the_container_and_the_price(site):
     row = running(site)
     before, rounds = row.allocations.get(), list(row.bid_requests.all())
     after = woken(fall_asleep(row)).instances.get()
@@ -158,7 +158,7 @@ def test_it_wakes_in_its_container_and_at_its_price(site):
     assert row.events.filter(text="bob woke it").exists()
 
 
-def test_without_room_it_waits_in_the_queue_and_keeps_its_container(site):
+def test_wake_without_capacity_queues_and_keeps_the_container(site):
     row = fall_asleep(running(site))
     before = row.allocations.get()
     other = running(site, tree(job=service(cores=1.5)), site.bob)
@@ -173,7 +173,7 @@ def test_without_room_it_waits_in_the_queue_and_keeps_its_container(site):
     assert row.bid_requests.filter(round=before.round).exists()
 
 
-def test_a_new_version_while_it_waits_for_room_is_the_one_that_wakes(site):
+def test_version_applied_while_queued_is_the_one_that_wakes(site):
     row = fall_asleep(running(site))
     running(site, tree(job=service(cores=1.5)), site.bob)
     changed(woken(row), notebook(lab=service(2, cores=0.25)))
@@ -181,7 +181,7 @@ def test_a_new_version_while_it_waits_for_room_is_the_one_that_wakes(site):
     assert (row.status, row.asleep_at, row.allocations.get().workload.image) == ("Running", None, "web:2")
 
 
-def test_after_its_time_in_the_queue_the_next_use_tries_again(site):
+def test_wake_that_timed_out_in_the_queue_is_retried_on_next_use(site):
     row = fall_asleep(running(site))
     other = running(site, tree(job=service(cores=1.5)), site.bob)
     rows, earlier = type(row).objects.filter(pk=woken(row).pk), timezone.now() - timedelta(hours=1)
@@ -196,7 +196,7 @@ def test_after_its_time_in_the_queue_the_next_use_tries_again(site):
     assert woken(row).status == "Running"
 
 
-def test_what_may_be_redeployed_wakes_on_another_machine_if_its_own_is_full(site):
+def test_redeployable_deployment_wakes_elsewhere_if_its_machine_is_full(site):
     given = notebook()
     given["nodes"]["here"]["failure_recovery"] = "redeploy"
     row = fall_asleep(running(site, given))
@@ -210,7 +210,7 @@ def test_what_may_be_redeployed_wakes_on_another_machine_if_its_own_is_full(site
 @pytest.mark.parametrize(
     ("volumes", "cores_elsewhere"), [([], 0), ([], 1), (DATA, 2)], ids=["alone", "small", "volume"]
 )
-def test_what_cannot_run_elsewhere_waits_with_its_container(site, volumes, cores_elsewhere):
+def test_deployment_bound_to_its_machine_waits_with_its_container(site, volumes, cores_elsewhere):
     given = notebook(lab=service(cores=1.5, volume=volumes))
     given["nodes"]["here"]["failure_recovery"] = "redeploy"
     row = fall_asleep(running(site, given))
@@ -227,7 +227,7 @@ def test_what_cannot_run_elsewhere_waits_with_its_container(site, volumes, cores
     assert (row.status, row.instances.get().pk) == ("Running", before.pk)
 
 
-def test_a_service_that_was_stopped_by_hand_stays_so(site):
+def test_manually_stopped_service_stays_stopped_after_a_wake(site):
     row = running(site, notebook(lab=service(), debug=service()))
     request_allocation_stop(row.allocations.get(name="debug"), actor="", name="alice")
     played(row)
@@ -235,7 +235,7 @@ def test_a_service_that_was_stopped_by_hand_stays_so(site):
     assert dict(row.allocations.values_list("name", "status")) == {"lab": "running", "debug": "terminated"}
 
 
-def test_a_task_that_had_failed_stays_so(site):
+def test_failed_task_stays_failed_after_a_wake(site):
     row = running(site, notebook(lab=service(), job=service() | {"type": "task"}))
     world.ended(row.allocations.get(name="job"), "exit_code", 1)
     played(row)
@@ -244,7 +244,7 @@ def test_a_task_that_had_failed_stays_so(site):
         assert row.allocations.values_list("status", "attempt").get(name="job") == ("failed", 1)
 
 
-def test_after_a_stop_no_use_wakes_it(site):
+def test_stopped_deployment_is_not_woken_by_use(site):
     row = fall_asleep(running(site))
     site.ask(site.alice, "shutdown", ID="lab")
     assert woken(row).shown == "stopped"
@@ -266,7 +266,7 @@ def test_a_stop_waits_for_a_wake_that_has_the_lock(site, monkeypatch):
     assert (row.desired, row.asleep_at) == ("stop", None)
 
 
-def test_it_wakes_only_within_its_owners_quota(site):
+def test_wake_is_refused_beyond_the_owners_quota(site):
     row = fall_asleep(running(site))
     ask(site, "/dms/node/quota/set", Identity="alice", Deployments=1)
     running(site, tree(other=service()))
@@ -283,7 +283,7 @@ def test_the_work_of_a_closed_account_does_not_wake(site):
         woken(row)
 
 
-def test_a_terminal_wakes_it_and_a_stranger_does_not(site):
+def test_terminal_request_wakes_a_deployment_only_for_authorized_users(site):
     row = fall_asleep(running(site))
     for who, code, sleeping in ((site.bob, "not_found", True), (site.alice, "waking", False)):
         with pytest.raises(Refusal) as refused:
@@ -294,7 +294,7 @@ def test_a_terminal_wakes_it_and_a_stranger_does_not(site):
         assert (refused.value.code, row.sleeping) == (code, sleeping)
 
 
-def test_nothing_takes_it_for_ended(site):
+def test_sleeping_deployment_is_not_treated_as_ended(site):
     given = notebook(lab=service(volume=DATA))
     row = running(site, given)
     after = [After(name=row.pk, any_end=True)]
@@ -308,7 +308,7 @@ def test_nothing_takes_it_for_ended(site):
         running(site, given)
 
 
-def test_the_list_tells_it_from_what_is_stopped(site):
+def test_list_distinguishes_sleeping_from_stopped_deployments(site):
     row, other = fall_asleep(running(site)), running(site, tree(other=service()))
     site.ask(site.alice, "shutdown", ID=other.pk)
     played(other)
@@ -330,7 +330,7 @@ def test_a_replacement_ends_the_sleep_once_it_is_prepared(site):
     assert (new.status, woken(old).shown) == ("Running", "stopped")
 
 
-def test_it_wakes_while_its_successor_waits_and_only_one_of_them_writes(site):
+def test_deployment_wakes_while_its_successor_waits_and_only_one_writes(site):
     given = notebook(lab=service(volume=DATA))
     old = fall_asleep(running(site, given))
     new = world.submit(site.node, site.alice, given, replace_same=True)
@@ -346,14 +346,14 @@ def test_it_wakes_while_its_successor_waits_and_only_one_of_them_writes(site):
         site.ask(site.alice, "start", ID=old.pk)
 
 
-def test_a_new_version_starts_it(site):
+def test_new_version_starts_a_sleeping_deployment(site):
     row = fall_asleep(running(site))
     changed(row, notebook(lab=service(2)))
     played(row)
     assert (row.status, row.asleep_at, row.allocations.get().workload.image) == ("Running", None, "web:2")
 
 
-def test_outside_its_hours_no_use_wakes_it(site):
+def test_use_does_not_wake_a_deployment_outside_its_hours(site):
     row = fall_asleep(running(site, notebook() | {"hours": "mon-sun 08:00-18:00"}))
     evening = timezone.now().replace(hour=20) + timedelta(days=1)
     advance_schedule(Schedule.objects.get().pk, evening)
@@ -363,7 +363,7 @@ def test_outside_its_hours_no_use_wakes_it(site):
     assert row.status == "Running"
 
 
-def test_usage_has_the_hours_that_sleep_has_freed(site):
+def test_usage_reports_the_hours_saved_by_sleep(site):
     row = fall_asleep(running(site))
     later = row.asleep_at + timedelta(hours=4)
     assert sum_sleep_savings(site.alice, Period.DAY, later).figures()["cores_held"] == 6
@@ -371,7 +371,7 @@ def test_usage_has_the_hours_that_sleep_has_freed(site):
     assert sum_sleep_savings(site.bob, Period.DAY, later).figures()["cores_held"] == 0
 
 
-def test_the_periodic_looks_read_nothing_of_what_sleeps(site):
+def test_periodic_sweeps_make_no_extra_queries_for_sleeping_deployments(site):
     def queries():
         with CaptureQueriesContext(connection) as asked:
             demand()
@@ -385,7 +385,7 @@ def test_the_periodic_looks_read_nothing_of_what_sleeps(site):
 
 
 @pytest.mark.parametrize(("asked", "hours"), [(None, 1), ("30m", 0.5), ("2d", 8), ("never", 8)])
-def test_an_operator_sets_the_default_and_the_longest_time_for_gpus(site, asked, hours):
+def test_operator_sets_default_and_maximum_idle_time_for_gpu_work(site, asked, hours):
     ask(site, "/dms/node/preferences/set", Preferences={"gpu_sleep_after": 1, "gpu_sleep_after_max": 8})
     given = tree(lab=service()) | ({"sleep_after": asked} if asked else {})
     assert apply_site_defaults(site.alice, world.parse_or_refuse(given)[0])[1] == []
@@ -402,12 +402,12 @@ def test_an_operator_sets_the_default_and_the_longest_time_for_gpus(site, asked,
         (notebook() | {"sleep_after": 30}, "alone means nanoseconds"),
     ],
 )
-def test_what_cannot_sleep_is_refused_with_the_reason(given, said):
+def test_ensemble_that_cannot_sleep_is_refused_with_a_reason(given, said):
     with pytest.raises(Refusal, match=f"sleep_after: .*{said}"):
         world.parse_or_refuse(given)
 
 
-def test_the_form_writes_the_time_into_the_ensemble_and_finds_it_again(site):
+def test_form_writes_sleep_after_into_the_ensemble_and_reads_it_back(site):
     text = replace(start_draft(site.alice, "jupyterlab"), sleep_after="45m").ensemble()
     assert parse_ensemble(text).require_ensemble().sleep_after_s == 2_700
     again = find_form_draft(site.alice, text)
@@ -423,7 +423,7 @@ def test_owner_needs_no_role_in_the_team_to_wake_their_service(site):
 
 
 @pytest.mark.parametrize(("tty", "status"), [(False, "Running"), (True, "Completed")])
-def test_quiet_ssh_command_keeps_it_awake_unless_it_has_a_terminal(site, tty, status):
+def test_idle_ssh_command_prevents_sleep_unless_it_has_a_terminal(site, tty, status):
     row = running(site)
     later = timezone.now() + timedelta(hours=2)
     ExecSession.objects.create(

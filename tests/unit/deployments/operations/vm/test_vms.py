@@ -26,7 +26,7 @@ def ask(node: Node, who: Identity, verb: str, **payload: Any) -> dict[str, Any]:
     return invoke(identity=who, path=f"/dms/node/vm/{verb}", payload=payload, source="rest", node=node).wire()
 
 
-def test_a_machine_is_started_listed_and_stopped(db: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_vm_is_started_listed_and_stopped(db: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()
     node.executors = {**node.executors, "vm": {"available": True}}
@@ -72,13 +72,13 @@ def test_a_machine_is_started_listed_and_stopped(db: None, monkeypatch: pytest.M
     assert Deployment.objects.get(pk=started["EnsembleID"]).stopping
 
 
-def test_what_is_missing_is_named(db: None) -> None:
+def test_custom_vm_without_image_or_kernel_is_refused(db: None) -> None:
     node, alice = world.make_node(), ensure_user_identity(create_user("alice"))
     with pytest.raises(Refusal, match="needs `image`, or `kernel_image`"):
         ask(node, alice, "start/custom", Execution={"EngineSpec": {"type": "vm", "params": {}}})
 
 
-def test_an_image_with_a_name_serves_everybody(
+def test_named_vm_image_is_available_to_all_users(
     db: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: BundleStore.for_owner(tmp_path, did))

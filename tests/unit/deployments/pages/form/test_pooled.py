@@ -62,7 +62,7 @@ def test_opening_the_page_waits_for_no_other_site(browser, there):
     assert (page.context["places"][-1].fit, page.context["pending"], there.told) == (Fit.ASKING, True, [])
 
 
-def test_typing_asks_again_only_for_other_amounts_and_only_so_often(browser, there, monkeypatch):
+def test_typing_requests_bids_only_for_changed_amounts_and_is_rate_limited(browser, there, monkeypatch):
     browser.post(SUMMARY, fields())
     first = len(there.told)
     browser.post(SUMMARY, fields(name="other", image="other:1", command="true"))
@@ -80,7 +80,7 @@ def test_a_site_that_does_not_answer_is_asked_once(browser, there):
     assert "not now" in lent.why
 
 
-def test_own_machines_only_offers_and_asks_no_other_site(browser, there):
+def test_own_machines_option_neither_offers_nor_asks_other_sites(browser, there):
     form = fields() | {"machines": "own"}
     answer = browser.post(SUMMARY, form).context
     assert [one.owner for one in answer["places"]] == [""] and there.told == []

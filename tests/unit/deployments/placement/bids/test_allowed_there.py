@@ -36,7 +36,7 @@ def on_the_host() -> dict[str, Any]:
     return world.ensemble({"one": world.allocation(volumes=volumes)})
 
 
-def test_a_node_that_allows_it_takes_what_the_host_would_not() -> None:
+def test_node_with_the_allowance_takes_work_that_the_host_would_refuse() -> None:
     host, other = world.make_node(), world.make_node()
     Allowance.objects.create(node=other, allowance="privileged")
     deployment = world.submit(host, world.make_owner(), privileged())
@@ -44,14 +44,14 @@ def test_a_node_that_allows_it_takes_what_the_host_would_not() -> None:
     assert deployment.allocations.get().node == other
 
 
-def test_where_nobody_else_could_take_it_it_is_refused_at_once() -> None:
+def test_disallowed_work_is_refused_at_once_if_no_other_node_could_take_it() -> None:
     with pytest.raises(Refusal) as refused:
         world.submit(world.make_node(), world.make_owner(), privileged())
     assert refused.value.code == "confinement"
 
 
 @pytest.mark.parametrize(("tree", "name"), [(privileged, "privileged"), (on_the_host, "host_paths")])
-def test_another_site_is_told_what_is_not_allowed_here(tree: Any, name: str) -> None:
+def test_bid_refusal_tells_another_site_which_allowance_is_missing(tree: Any, name: str) -> None:
     node, other = world.make_node(), world.make_owner("orchestrator")
     ensemble, _ = parse_or_refuse(tree())
     for number, allowed in enumerate(([], [name]), 1):

@@ -72,7 +72,7 @@ def asked(node: Node, other: Identity, ensemble_id: str, nonce: int = 1, **more:
     return answer
 
 
-def test_what_is_bid_is_kept_from_others_until_it_expires(node: Node, other: Identity) -> None:
+def test_bid_reserves_capacity_until_it_expires(node: Node, other: Identity) -> None:
     before = ledger(node).free
     answer = asked(node, other, FIRST)
     held = Reservation.objects.get()
@@ -90,7 +90,7 @@ def test_what_is_bid_is_kept_from_others_until_it_expires(node: Node, other: Ide
     assert "V1" in asked(node, other, SECOND, nonce=2)
 
 
-def test_what_is_kept_for_a_bid_is_nobody_s_leftover(node: Node, other: Identity) -> None:
+def test_bid_reservation_is_not_repaired_as_a_leftover_until_it_expires(node: Node, other: Identity) -> None:
     Node.objects.update(preferences={"lock_bids": 300.0})
     now = timezone.now()
     asked(node, other, FIRST)
@@ -102,7 +102,7 @@ def test_what_is_kept_for_a_bid_is_nobody_s_leftover(node: Node, other: Identity
     assert not Reservation.objects.exists() and not PortReservation.objects.exists()
 
 
-def test_ledgers_are_locked_in_one_order_and_before_their_lines(node: Node, other: Identity) -> None:
+def test_ledgers_are_locked_in_a_fixed_order_before_their_reservations(node: Node, other: Identity) -> None:
     asked(node, other, FIRST)
     with CaptureQueriesContext(connection) as queries:
         asked(node, other, FIRST, nonce=2)
@@ -112,7 +112,7 @@ def test_ledgers_are_locked_in_one_order_and_before_their_lines(node: Node, othe
     assert changed and ordered < min(changed)
 
 
-def test_the_same_question_keeps_it_once_and_the_next_round_anew(node: Node, other: Identity) -> None:
+def test_repeated_request_reserves_once_and_a_new_round_replaces_it(node: Node, other: Identity) -> None:
     first = asked(node, other, FIRST)
     assert asked(node, other, FIRST) == first
     assert "V1" in asked(node, other, FIRST, nonce=2)
@@ -120,26 +120,26 @@ def test_the_same_question_keeps_it_once_and_the_next_round_anew(node: Node, oth
     assert ":2:" in Reservation.objects.get().allocation_id
 
 
-def test_a_commit_takes_the_place_of_what_was_kept(node: Node, other: Identity) -> None:
+def test_commit_replaces_the_bid_reservation(node: Node, other: Identity) -> None:
     asked(node, other, FIRST)
     commit(other, node, large(node), key=FIRST)
     assert not Reservation.objects.get().allocation_id.startswith(PREFIX)
     assert PortReservation.objects.get().allocation_id == Reservation.objects.get().allocation_id
 
 
-def test_a_plan_keeps_nothing(node: Node, other: Identity) -> None:
+def test_plan_reserves_nothing(node: Node, other: Identity) -> None:
     assert "V1" in asked(node, other, FIRST, binding=False)
     assert not Reservation.objects.exists()
 
 
-def test_without_the_preference_nothing_is_kept(node: Node, other: Identity) -> None:
+def test_bid_reserves_nothing_without_the_preference(node: Node, other: Identity) -> None:
     Node.objects.update(preferences={})
     asked(node, other, FIRST)
     assert not Reservation.objects.exists()
     assert "V1" in asked(node, other, SECOND)
 
 
-def test_bids_that_are_not_kept_are_for_either_of_two_nodes(node: Node, other: Identity) -> None:
+def test_unreserved_bids_offer_the_same_capacity_to_either_ensemble_node(node: Node, other: Identity) -> None:
     one, two = answers(node, other, FIRST, cores=1.5)
     assert "Refusal" in two
     Node.objects.filter(pk=node.pk).update(preferences={})

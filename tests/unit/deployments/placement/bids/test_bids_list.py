@@ -16,7 +16,7 @@ __all__ = ["site"]
 pytestmark = pytest.mark.django_db
 
 
-def test_a_request_is_named_by_either_id(site: Site) -> None:
+def test_bid_request_is_found_by_number_or_by_id(site: Site) -> None:
     deployment_advance(world.submit(site.node, site.alice, world.ensemble({"one": world.allocation()})).pk)
 
     def ask(what: str, **payload: Any) -> dict[str, Any]:

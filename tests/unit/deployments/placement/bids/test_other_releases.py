@@ -28,7 +28,7 @@ def site(version: str, *, greeted: bool = True) -> Peer:
 
 
 @pytest.mark.django_db
-def test_a_site_is_asked_only_for_what_its_release_knows(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_site_is_asked_only_for_features_that_its_release_supports(monkeypatch: pytest.MonkeyPatch) -> None:
     world.make_node()
     monkeypatch.setattr(rounds, "has_portable_delegation", lambda *_: True)
     old, present, new = site(""), site("0.2.0"), site("", greeted=False)
@@ -40,7 +40,7 @@ def test_a_site_is_asked_only_for_what_its_release_knows(monkeypatch: pytest.Mon
     assert silent == {old.did: "it runs an earlier release, and pull_policy needs release 0.2.0"}
 
 
-def test_what_a_release_does_not_know_reads_as_an_allowance_that_nobody_has_given() -> None:
+def test_unknown_feature_is_parsed_as_an_allowance_that_is_not_granted() -> None:
     document = requested(registry_login={"username": "me", "password": "secret"}).document("x", 1)
     node = document["Request"][0]["V1"]
     assert node["Allowances"] == ["registry_login"]

@@ -12,7 +12,7 @@ from tests.unit.deployments.world import allocation, ensemble, make_node, make_o
 pytestmark = pytest.mark.django_db
 
 
-def test_an_unwanted_deployment_says_every_reason() -> None:
+def test_deployment_refused_by_preferences_lists_every_reason() -> None:
     node, owner = make_node(), make_owner()
     node.preferences = {
         "executors": ["docker"],
@@ -34,7 +34,7 @@ def test_an_unwanted_deployment_says_every_reason() -> None:
     assert (price["needed"], price["available"]) == ("1 EUR", "0.5 EUR")
 
 
-def test_what_is_wanted_is_placed() -> None:
+def test_deployment_that_matches_the_preferences_is_placeable() -> None:
     node, owner = make_node(), make_owner()
     node.preferences = {
         "executors": ["process"],

@@ -39,7 +39,9 @@ def requested(platform: str) -> RequestedEnsemble:
         ("linux/arm64", None, False),
     ],
 )
-def test_the_platform_of_an_image(platform: str, known: list[str] | None, declines: bool) -> None:
+def test_node_declines_an_image_for_an_unsupported_platform(
+    platform: str, known: list[str] | None, declines: bool
+) -> None:
     node = world.make_node()
     node.executors = {"docker": {"available": True, "platforms": known}}
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
@@ -67,7 +69,7 @@ def test_the_platform_of_an_image(platform: str, known: list[str] | None, declin
         ),
     ],
 )
-def test_a_node_declines_what_its_engine_cannot_do(
+def test_node_declines_features_that_its_engine_lacks(
     podman: bool, members: dict[str, Any], path: str, hint: str
 ) -> None:
     node = world.make_node()
@@ -85,7 +87,7 @@ def test_a_node_declines_what_its_engine_cannot_do(
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("works", [True, False])
-def test_a_guest_can_demand_kvm(works: bool) -> None:
+def test_vm_can_require_kvm(works: bool) -> None:
     node = world.make_node()
     node.executors = {"vm": {"available": True, "platforms": ["kvm"] if works else []}}
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
@@ -104,7 +106,7 @@ def test_a_guest_can_demand_kvm(works: bool) -> None:
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("there", [True, False])
-def test_a_guest_can_demand_uefi(there: bool) -> None:
+def test_vm_can_require_uefi(there: bool) -> None:
     node = world.make_node()
     node.executors = {"vm": {"available": True, "platforms": ["uefi"] if there else []}}
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
@@ -117,7 +119,7 @@ def test_a_guest_can_demand_uefi(there: bool) -> None:
 
 
 @pytest.mark.django_db
-def test_a_guest_without_docker_has_no_ports() -> None:
+def test_vm_on_a_node_without_docker_cannot_publish_ports() -> None:
     node = world.make_node()
     node.executors = {"vm": {"available": True, "platforms": ["alone"]}}
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
@@ -132,7 +134,7 @@ def test_a_guest_without_docker_has_no_ports() -> None:
 
 
 @pytest.mark.django_db
-def test_what_the_node_could_not_do_stands_at_the_allocation() -> None:
+def test_limits_the_node_could_not_apply_are_noted_on_the_allocation() -> None:
     deployment = world.submit(
         world.make_node(), world.make_owner(), world.ensemble({"a": world.allocation()})
     )

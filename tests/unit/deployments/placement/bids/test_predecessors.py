@@ -94,7 +94,7 @@ def test_a_successor_is_placed_on_a_full_node_with_the_same_ports(node: Node, ow
     assert Reservation.objects.get(deployment_id=new.pk).predecessors == [old.pk]
 
 
-def test_a_plan_counts_the_room_of_what_it_would_replace(node: Node, owner: Identity) -> None:
+def test_plan_credits_the_capacity_of_the_deployment_it_would_replace(node: Node, owner: Identity) -> None:
     set_quota(owner, {"deployments": 1})
     running(node, owner, tree(2, 20_000))
     assert not plan_placement(owner=owner, node=node, ensemble=tree(2, 20_000)).placeable
@@ -115,7 +115,7 @@ def test_a_replacement_has_a_price_although_the_node_is_full(node: Node, owner: 
     gate.require_owner_approval(replace(work, replaces=True), agreed=False)
 
 
-def test_the_newest_sample_says_what_a_predecessor_uses(node: Node, owner: Identity) -> None:
+def test_predecessor_usage_comes_from_its_newest_sample(node: Node, owner: Identity) -> None:
     old = running(node, owner, tree(1))
     row = Allocation.objects.get()
     for ago_s, used in ((5, 7), (60, 9)):
@@ -140,9 +140,7 @@ def test_the_quota_counts_the_larger_of_predecessor_and_successor(node: Node, ow
         require_quota(owner, load_deployment_demand(new))
 
 
-def test_a_successor_does_not_wait_behind_others_for_the_room_of_its_predecessor(
-    node: Node, owner: Identity
-) -> None:
+def test_successor_skips_the_queue_for_the_capacity_of_its_predecessor(node: Node, owner: Identity) -> None:
     old = running(node, owner, tree(1.5, 20_000))
     first = deployed(node, world.make_owner("bob"), tree(2, 20_000), queue=True)
     Deployment.objects.filter(pk=first.pk).update(queued_at=timezone.now() - timedelta(days=1))
@@ -150,7 +148,7 @@ def test_a_successor_does_not_wait_behind_others_for_the_room_of_its_predecessor
     assert deployed(node, owner, tree(1.5, 20_000), old, queue=True).allocations.exists()
 
 
-def test_a_queued_successor_has_its_turn_when_the_rest_is_free(node: Node, owner: Identity) -> None:
+def test_queued_successor_is_next_once_the_remaining_capacity_is_free(node: Node, owner: Identity) -> None:
     old = running(node, owner, tree(1, 20_000))
     other = running(node, owner, tree(1), name="other")
     new = deployed(node, owner, tree(2, 20_000), old, queue=True)
@@ -159,7 +157,7 @@ def test_a_queued_successor_has_its_turn_when_the_rest_is_free(node: Node, owner
     assert queue.select_next_in_queue(node, None).fitting == (new.pk,)
 
 
-def test_the_queue_expects_only_what_the_successor_leaves(node: Node, owner: Identity) -> None:
+def test_queue_forecast_counts_only_capacity_that_the_successor_leaves(node: Node, owner: Identity) -> None:
     old = running(node, owner, tree(2, 20_000, 20_001), max_runtime_s=60)
     deployed(node, owner, tree(1.5, 20_000), old)
     now = timezone.now()
@@ -210,14 +208,14 @@ def test_a_provider_lends_only_to_the_same_site_and_person(node: Node, preferenc
     assert verify_predecessors(request, BOB) == []
 
 
-def test_a_job_from_before_people_were_named_is_lent_to_its_site(node: Node) -> None:
+def test_job_without_a_person_key_lends_to_any_job_of_its_site(node: Node) -> None:
     asker = site("asker")
     job(node, asker, "")
     assert gets_bid(asker, NEW, Predecessors=[OLD], Person=ALICE)
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
-def test_only_a_site_that_runs_predecessors_and_knows_the_member_is_told(
+def test_predecessors_are_sent_only_to_sites_that_run_them_and_support_the_field(
     here: House, there: Provider
 ) -> None:
     old = played_site.running(here, there)

@@ -48,7 +48,7 @@ def past(seconds: float, *, begun: bool) -> None:
 
 
 @pytest.mark.parametrize("begun", [False, True])
-def test_a_round_whose_collector_has_died_is_collected_by_the_next(
+def test_round_whose_collector_died_is_resumed_by_the_next(
     here: House, there: Provider, begun: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent = []
@@ -65,7 +65,9 @@ def test_a_round_whose_collector_has_died_is_collected_by_the_next(
 
 
 @pytest.mark.parametrize("given", [True, False])
-def test_a_site_that_was_met_through_a_common_one_is_asked(here: House, there: Provider, given: bool) -> None:
+def test_site_met_through_a_common_peer_is_asked_if_a_token_allows_it(
+    here: House, there: Provider, given: bool
+) -> None:
     """It may have joined the common one, too: what that has given this site counts there then."""
     Anchor.objects.filter(kind=Anchor.Kind.PROVIDE).delete()
     if given:
@@ -78,7 +80,7 @@ def test_a_site_that_was_met_through_a_common_one_is_asked(here: House, there: P
 
 
 @pytest.mark.parametrize("fits", [False, True])
-def test_without_anybody_who_collects_this_site_takes_what_it_can(
+def test_without_a_collector_the_local_bids_are_used_if_they_fit(
     here: House, there: Provider, fits: bool
 ) -> None:
     if fits:
@@ -107,7 +109,7 @@ def test_a_site_whose_bid_could_not_be_stored_is_asked_again(here, there, monkey
     assert rounds.list_previously_late_sites(BidRequest.objects.latest("pk")) == [there.other.did]
 
 
-def test_a_round_of_what_is_wanted_no_more_asks_nobody(here: House, there: Provider) -> None:
+def test_round_of_a_cancelled_deployment_asks_no_site(here: House, there: Provider) -> None:
     submitted(here)
     Deployment.objects.update(desired="stop")
     sites.collect(BidRequest.objects.get().pk)
@@ -115,7 +117,7 @@ def test_a_round_of_what_is_wanted_no_more_asks_nobody(here: House, there: Provi
 
 
 @pytest.mark.parametrize("release", [WHOLE, CHANGING])
-def test_who_lost_a_race_for_the_last_core_asks_that_site_again_after_a_while(
+def test_deployment_that_lost_a_race_for_capacity_asks_that_site_again_later(
     here: House, there: Provider
 ) -> None:
     there.refuses["commit"] = Refusal("shortage", "somebody was quicker", status=409)
@@ -137,7 +139,7 @@ def test_who_lost_a_race_for_the_last_core_asks_that_site_again_after_a_while(
 
 
 @pytest.mark.parametrize("asked", [{"rtt": 50}, {"bw": 1000}])
-def test_an_edge_that_nobody_has_measured_is_not_kept(
+def test_unmeasured_edge_constraint_is_not_satisfied(
     here: House, there: Provider, asked: dict[str, int]
 ) -> None:
     """Whoever collected has died between the bids and the measuring."""
@@ -163,7 +165,7 @@ def apart(here: House, there: Provider, asked: dict[str, int]) -> dict[str, Any]
     }
 
 
-def test_who_lets_others_wait_for_a_bid_takes_no_time_from_measuring(here: House, there: Provider) -> None:
+def test_slow_bidder_does_not_shorten_the_time_for_link_measurements(here: House, there: Provider) -> None:
     able(here)
     submitted(here, **apart(here, there, {"rtt": 50}))
     request = BidRequest.objects.get()
@@ -176,7 +178,7 @@ def test_who_lets_others_wait_for_a_bid_takes_no_time_from_measuring(here: House
 
 
 @pytest.mark.parametrize("release", [WHOLE, CHANGING])
-def test_the_way_to_what_runs_elsewhere_is_measured_for_what_only_this_site_may_take(
+def test_link_to_a_running_remote_node_is_measured_for_a_locally_pinned_node(
     here: House, there: Provider
 ) -> None:
     able(here)
@@ -195,7 +197,7 @@ def test_the_way_to_what_runs_elsewhere_is_measured_for_what_only_this_site_may_
 
 
 @pytest.mark.parametrize("asked", [{"rtt": 50}, {"bw": 1000}])
-def test_of_many_sites_the_ways_between_the_cheapest_are_measured(asked: dict[str, int]) -> None:
+def test_with_many_sites_only_links_between_the_cheapest_are_measured(asked: dict[str, int]) -> None:
     tree = {
         "allocations": {name: world.allocation("service") for name in ("one", "two")},
         "nodes": {"n": {"allocations": ["one"]}, "m": {"allocations": ["two"]}},
@@ -211,7 +213,7 @@ def test_of_many_sites_the_ways_between_the_cheapest_are_measured(asked: dict[st
     assert chosen == set(range(len(chosen)))
 
 
-def test_a_commit_that_is_refused_here_is_tried_until_the_deadline_with_pauses(
+def test_locally_refused_commit_is_retried_with_backoff_until_the_deadline(
     here: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     able(here)

@@ -75,7 +75,7 @@ def test_a_batch_fills_the_idle_nodes_before_it_asks_a_busy_one(nodes: list[Node
     assert Allocation.objects.filter(deployment__in=keys).count() == 4
 
 
-def test_nodes_that_are_read_together_bid_with_their_own_figures(nodes: list[Node]) -> None:
+def test_nodes_loaded_in_one_batch_bid_with_their_own_figures(nodes: list[Node]) -> None:
     for number, node in enumerate(nodes):
         Node.objects.filter(pk=node.pk).update(hardware={"ram": {"size": 1 << 40}, "disk": {"size": 1 << 44}})
         Volume.objects.create(node=node, name="data", settled_bytes=number)
@@ -93,7 +93,7 @@ def test_nodes_that_are_read_together_bid_with_their_own_figures(nodes: list[Nod
         assert bid.terms.free["disk_bytes"] == bid.node.onboarding.disk_bytes - number
 
 
-def test_tasks_of_an_array_find_the_one_large_node_beyond_those_that_they_claim(nodes: list[Node]) -> None:
+def test_array_tasks_find_the_only_large_node_outside_their_shortlist(nodes: list[Node]) -> None:
     Onboarding.objects.filter(node=nodes[7]).update(cpu_centicores=1600)
     placed(nodes, peer=nodes[7].peer_id)
     keys = submit_tasks(nodes, 2, cores=6, series=SERIES)
@@ -120,18 +120,18 @@ def test_two_batches_of_an_array_are_placed_side_by_side(nodes: list[Node]) -> N
     assert len(set(Allocation.objects.values_list("node"))) == 8
 
 
-def test_only_the_node_that_peer_names_answers(nodes: list[Node]) -> None:
+def test_only_the_pinned_node_bids(nodes: list[Node]) -> None:
     assert placed(nodes, peer=nodes[-3].peer_id).allocations.get().node == nodes[-3]
     assert Bid.objects.count() == 1
 
 
-def test_the_only_node_that_is_large_enough_gets_it_although_it_is_the_busiest(nodes: list[Node]) -> None:
+def test_only_fitting_node_is_chosen_even_if_it_is_the_busiest(nodes: list[Node]) -> None:
     Onboarding.objects.filter(node=nodes[7]).update(cpu_centicores=800)
     placed(nodes, peer=nodes[7].peer_id)
     assert placed(nodes, cores=6).allocations.get().node == nodes[7]
 
 
-def test_without_a_place_every_node_has_said_why(nodes: list[Node]) -> None:
+def test_unplaced_deployment_has_a_refusal_from_every_node(nodes: list[Node]) -> None:
     assert not placed(nodes, cores=6).allocations.exists()
     assert Bid.objects.filter(request__round=1, verdict=Bid.Verdict.REFUSED).count() == COUNT
 

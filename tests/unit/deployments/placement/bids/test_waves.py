@@ -156,7 +156,7 @@ def test_many_strangers_are_asked_at_once_where_there_is_no_time_for_waves(
 
 
 @pytest.mark.django_db(transaction=True)
-def test_where_nobody_can_bid_some_are_asked_why_and_the_rest_of_the_window_is_not_waited_for(
+def test_round_without_capable_sites_collects_reasons_and_ends_early(
     request_row: BidRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Who cannot bid says nothing in later waves."""
@@ -202,7 +202,7 @@ def test_a_site_that_runs_a_predecessor_is_asked_directly_before_any_gossip(
 
 
 @pytest.mark.django_db
-def test_bids_that_nobody_asked_for_count_only_after_gossip_and_of_whom_was_known(
+def test_unsolicited_bids_count_only_after_gossip_and_from_already_known_sites(
     request_row: BidRequest,
 ) -> None:
     early, late = site(), site()
@@ -221,7 +221,7 @@ def test_bids_that_nobody_asked_for_count_only_after_gossip_and_of_whom_was_know
 
 
 @pytest.mark.django_db
-def test_who_was_drawn_and_is_silent_is_named_and_who_came_is_not(request_row: BidRequest) -> None:
+def test_silent_sampled_site_is_listed_as_unanswered_and_a_bidder_is_not(request_row: BidRequest) -> None:
     drawn, came, other = site(), site(), site()
     request_row.unanswered = {
         came.did: "it does not let this site call",
@@ -259,9 +259,7 @@ def test_a_bid_for_what_is_pinned_to_another_or_excludes_the_bidder_does_not_cou
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("enough", [True, False])
-def test_who_lets_all_others_wait_is_waited_for_only_while_a_bid_is_missing(
-    request_row: BidRequest, enough: bool
-) -> None:
+def test_slow_site_is_awaited_only_while_bids_are_missing(request_row: BidRequest, enough: bool) -> None:
     quick, slow = site(), site()
     free = threading.Event()
     ended: list[bool] = []
