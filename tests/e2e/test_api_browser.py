@@ -57,7 +57,7 @@ def test_a_behavior_is_invoked_with_its_form(window: Visitor) -> None:
     window.complaints.clear()
 
 
-def test_the_reference_has_topics_and_sends_requests_with_the_session(window: Visitor) -> None:
+def test_api_reference_has_topics_and_sends_requests_with_the_session(window: Visitor) -> None:
     page = window.open("/api/v1/")
     page.get_by_role("main").get_by_role("link", name="API reference").click()
     page.get_by_role("link", name="Your access").click()

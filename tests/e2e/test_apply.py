@@ -69,7 +69,7 @@ def project(site: Site, tmp_path: Path) -> Project:
 
 
 @pytest.mark.ci
-def test_only_what_has_changed_is_replaced_and_a_rollback_brings_it_back(
+def test_apply_replaces_only_changed_services_and_rollback_restores_them(
     site: Site, project: Project
 ) -> None:
     key, before = working.info(site, project.name)["ID"], project.executions()
@@ -104,7 +104,7 @@ def test_only_what_has_changed_is_replaced_and_a_rollback_brings_it_back(
     working.shut_down(site, key)
 
 
-def test_every_bad_version_goes_back_by_itself_and_says_why(site: Site, project: Project) -> None:
+def test_every_bad_version_rolls_back_automatically_with_a_reason(site: Site, project: Project) -> None:
     (project.folder / "Dockerfile").write_text(
         f"FROM {working.IMAGE}\nRUN echo a $((6 * 7))nd mistake; false\n"
     )

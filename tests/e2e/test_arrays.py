@@ -20,9 +20,7 @@ def _engine() -> None:
 
 
 @pytest.mark.ci
-def test_each_line_comes_back_in_a_folder_and_one_command_repeats_the_failed_one(
-    site: Site, tmp_path: Path
-) -> None:
+def test_array_saves_output_per_line_and_retry_repeats_the_failed_task(site: Site, tmp_path: Path) -> None:
     (tmp_path / "lines").write_text("first $HOME\n\nbad\r\n")
     into = tmp_path / "back"
     # The task of the line `bad` fails until the volume has seen it.

@@ -45,7 +45,7 @@ def lose(site: Site) -> None:
 
 
 @pytest.mark.ci
-def test_saved_while_it_runs_and_restored_onto_an_empty_home(tmp_path: Path) -> None:
+def test_backup_of_a_running_site_restores_onto_an_empty_home(tmp_path: Path) -> None:
     require("docker")
     file = tmp_path / "site.dmsbackup"
     with running_site({"DMS_SWEEP_IDLE_S": "5"}) as site:
@@ -148,7 +148,7 @@ def use(site: Site, folder: Path) -> str:
     return str(json.loads(site.cli("run", "--json", *options, IMAGE, "--", "sh", "-c", script).stdout)["id"])
 
 
-def test_a_backup_has_all_of_a_used_home_or_names_it(tmp_path: Path) -> None:
+def test_backup_includes_every_file_of_the_home_or_lists_it_as_left_out(tmp_path: Path) -> None:
     require("docker")
     file, whole = tmp_path / "site.dmsbackup", tmp_path / "whole.dmsbackup"
     with running_site() as site:
@@ -186,7 +186,7 @@ def test_a_backup_has_all_of_a_used_home_or_names_it(tmp_path: Path) -> None:
         assert (tmp_path / "back").read_text() == "2\n"
 
 
-def test_a_backup_of_format_1_restores_and_its_vm_images_are_not_listed_as_whole(tmp_path: Path) -> None:
+def test_format_1_backup_restores_and_marks_its_vm_images_as_failed(tmp_path: Path) -> None:
     file, old, folder = tmp_path / "site.dmsbackup", tmp_path / "old.dmsbackup", tmp_path / "files"
     (tmp_path / "disk.raw").write_bytes(os.urandom(4096))
     folder.mkdir()
@@ -212,7 +212,7 @@ def image_states(site: Site) -> list[str]:
     return [image["State"] for image in site.json("vm", "image", "list")["Images"]]
 
 
-def test_what_stands_in_the_way_is_said_and_nothing_changes(tmp_path: Path) -> None:
+def test_restore_obstacles_are_reported_and_nothing_changes(tmp_path: Path) -> None:
     file = tmp_path / "site.dmsbackup"
     with running_site() as site:
         site.cli("backup", str(file))
@@ -245,7 +245,7 @@ def test_what_stands_in_the_way_is_said_and_nothing_changes(tmp_path: Path) -> N
     assert not (tmp_path / "nothing").exists()
 
 
-def test_through_a_pipe_with_postgresql(tmp_path: Path) -> None:
+def test_postgresql_site_is_backed_up_and_restored_through_a_pipe(tmp_path: Path) -> None:
     require("pg_dump")
     require("docker")
     with postgres_cluster() as url, running_site({"DATABASE_URL": url}) as site:

@@ -73,7 +73,7 @@ def test_beat_of_postgresql_site_is_a_process_that_the_supervisor_replaces() -> 
         wait_for(lambda: sender(site) not in (0, first), timeout_s=90, what="the next beat")
 
 
-def test_the_stock_command_stands_by_takes_over_and_leaves_no_file(site: Site, tmp_path: Path) -> None:
+def test_stock_celery_beat_waits_takes_over_and_leaves_no_file(site: Site, tmp_path: Path) -> None:
     inside = psutil.Process(wait_for(lambda: sender(site)))
     folder, log = tmp_path / "folder", tmp_path / "log"
     folder.mkdir()

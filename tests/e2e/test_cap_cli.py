@@ -33,7 +33,9 @@ def cap(site: Site, *words: str, code: int = 0) -> Any:
     return json.loads(done.stdout) if done.stdout else json.loads(done.stderr or "{}")
 
 
-def test_a_chain_over_three_contexts(site: Site, contexts: dict[str, str], tmp_path: Path) -> None:
+def test_capability_is_delegated_across_three_contexts(
+    site: Site, contexts: dict[str, str], tmp_path: Path
+) -> None:
     elsewhere = contexts["org"]
     given = cap(site, "grant", "-c", "org", contexts["unit"], "/dms", "--depth", "4", "--days", "3")
     assert list(given["tok"][0]["dms"])[:3] == ["act", "iss", "sub"]
@@ -70,7 +72,9 @@ def test_a_chain_over_three_contexts(site: Site, contexts: dict[str, str], tmp_p
     assert "only" in cap(site, "revoke", "-c", "unit", json.dumps(given), code=1)["detail"]
 
 
-def test_here_yes_and_no_with_the_command_that_helps(site: Site, contexts: dict[str, str]) -> None:
+def test_check_answers_allowed_or_denied_with_the_command_to_grant(
+    site: Site, contexts: dict[str, str]
+) -> None:
     who = contexts["me"]
     no = cap(site, "check", "--who", who, "--can", ASKED, code=1)
     assert no["Commands"] == [f"here: ./dms people cap grant {who} {ASKED}"]
@@ -93,7 +97,7 @@ def test_here_yes_and_no_with_the_command_that_helps(site: Site, contexts: dict[
     assert verdict["entries"] >= len(written)
 
 
-def test_a_grant_by_a_hardware_wallet(
+def test_hardware_wallet_signs_a_grant(
     site: Site, contexts: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DMS_LEDGER_CLI", str(ledger_cli.install(tmp_path)))
@@ -110,7 +114,7 @@ def test_a_grant_by_a_hardware_wallet(
     assert "denied" in cap(site, "grant", "-c", "ledger:work", contexts["me"], "/dms", code=1)["detail"]
 
 
-def test_files_and_mistakes(site: Site, contexts: dict[str, str]) -> None:
+def test_contexts_are_saved_and_loaded_and_bad_input_is_refused(site: Site, contexts: dict[str, str]) -> None:
     saved = Path(cap(site, "save", "-c", "org")["file"])
     assert json.loads(saved.read_text())["did"] == {"uri": contexts["org"]}
     assert cap(site, "load", "-c", "org", str(saved))["roots"] == 0

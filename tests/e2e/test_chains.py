@@ -35,7 +35,7 @@ def array(site, name):
 
 
 @pytest.mark.ci
-def test_waiting_work_holds_no_room_outlasts_its_deadline_and_gets_the_results(site):
+def test_waiting_work_reserves_nothing_outlasts_its_deadline_and_gets_the_results(site):
     first = gated(site, "first")
     held = site.json("resources")["allocated"]
     second = submit(
@@ -55,7 +55,7 @@ def test_waiting_work_holds_no_room_outlasts_its_deadline_and_gets_the_results(s
     assert site.read(f"/deployments/{second}/")["deadline_at"] > before
 
 
-def test_a_failure_ends_the_chain_but_not_what_waits_for_any_end(site):
+def test_failure_ends_the_chain_except_jobs_that_wait_for_any_outcome(site):
     first = gated(site, "fails")
     submit(site, "sweep", "true", "--after", "fails", "--array", "0-3")
     last = submit(site, "last", "true", "--after", "sweep")
@@ -67,7 +67,7 @@ def test_a_failure_ends_the_chain_but_not_what_waits_for_any_end(site):
     assert array(site, "sweep")["Reason"] == "it cannot start: fails has failed"
 
 
-def test_a_waiter_that_was_stopped_waits_again_after_a_start(site):
+def test_stopped_dependent_job_waits_again_after_a_start(site):
     first = gated(site, "slow")
     second = submit(site, "patient", "true", "--after", "slow")
     shut_down(site, second)
@@ -99,11 +99,11 @@ def service(site):
         (("--after", "behind", "--every", "1h"), "excludes"),
     ],
 )
-def test_what_can_never_start_is_refused_at_once(site, service, options, words):
+def test_job_that_can_never_start_is_refused_immediately(site, service, options, words):
     assert words in site.cli("run", "-d", *options, IMAGE, "--", "true", check=False).stderr
 
 
-def test_results_need_the_right_to_them_when_they_are_taken(site):
+def test_access_to_results_is_checked_when_they_are_copied(site):
     site.cli("user", "add", "eve", "--role", "deployer")
     login = ("--url", site.url, "--token", site.json("user", "token", "eve")["token"])
     first = gated(site, "shared")

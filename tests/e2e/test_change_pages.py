@@ -64,7 +64,9 @@ def review(window: Visitor, path: str, variables: str) -> Page:
     return page
 
 
-def test_the_first_version_has_nothing_to_go_back_to(window: Visitor, path: str, look: Look) -> None:
+def test_first_version_has_no_rollback_and_review_shows_no_changes(
+    window: Visitor, path: str, look: Look
+) -> None:
     page = window.open(f"{path}versions/")
     expect(page.locator("#history")).to_contain_text("This is the first version.")
     look("versions-first")
@@ -75,7 +77,7 @@ def test_the_first_version_has_nothing_to_go_back_to(window: Visitor, path: str,
     expect(page.locator("#review-title")).to_have_text("Nothing differs from version 1")
 
 
-def test_a_site_of_one_machine_says_that_there_is_nowhere_to_move(
+def test_single_machine_site_shows_that_there_is_nowhere_to_move(
     window: Visitor, path: str, look: Look
 ) -> None:
     window.open(f"{path}settings/").get_by_role("link", name="Move").click()

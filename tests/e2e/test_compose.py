@@ -48,7 +48,7 @@ def moment(shown: dict[str, Any], text: str) -> str:
     return next(str(event["at"]) for event in shown["events"] if event["text"].endswith(text))
 
 
-def test_the_shop_answers(onboarded: Site, tmp_path: Path) -> None:
+def test_shop_example_is_translated_deployed_and_serves_requests(onboarded: Site, tmp_path: Path) -> None:
     out = tmp_path / "shop.yaml"
     said = onboarded.cli("translate", str(SHOP), "-o", str(out))
     assert f"{SHOP}:82:3: not carried over: services.debug" in said.stderr
@@ -73,7 +73,7 @@ def test_the_shop_answers(onboarded: Site, tmp_path: Path) -> None:
         onboarded.cli("shutdown", answer["id"], "--wait", check=False)
 
 
-def test_a_success_is_left_alone_and_a_port_listens_where_the_file_says(
+def test_completed_service_is_not_restarted_and_port_binds_the_given_address(
     onboarded: Site, tmp_path: Path
 ) -> None:
     port = free_port()
@@ -125,7 +125,7 @@ volumes: {{programs: {{}}}}
 """
 
 
-def test_the_file_in_the_folder_is_deployed_with_what_lies_beside_it(
+def test_compose_file_in_the_folder_is_deployed_with_its_neighbouring_files(
     onboarded: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     port = free_port()
@@ -161,7 +161,7 @@ services:
 """
 
 
-def test_folders_travel_in_parts_and_what_the_service_changed_stays(
+def test_folders_upload_in_chunks_and_changes_made_by_the_service_are_kept(
     onboarded: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, data in (
@@ -281,7 +281,7 @@ services:
 DOTENV = 'ROOT=/srv\nPLACE=${ROOT}/rows\nKEY="begin\nend"\n'
 
 
-def test_a_file_behaves_as_with_compose(onboarded: Site, tmp_path: Path) -> None:
+def test_ports_and_health_checks_behave_as_with_compose(onboarded: Site, tmp_path: Path) -> None:
     port = free_port()
     (tmp_path / "docker-compose.yml").write_text(AS_PEOPLE_EXPECT.format(port=port))
     (tmp_path / ".env").write_text(DOTENV)

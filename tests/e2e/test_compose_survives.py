@@ -79,7 +79,9 @@ def site(engine: OwnEngine) -> Iterator[Site]:
         yield made
 
 
-def test_every_row_is_still_there(site: Site, engine: OwnEngine, projects: dict[str, Path]) -> None:
+def test_database_rows_survive_restarts_a_full_machine_and_redeployment(
+    site: Site, engine: OwnEngine, projects: dict[str, Path]
+) -> None:
     def deploy(name: str) -> None:
         site.cli("deploy", "-f", str(projects[name]), "--name", name, "--wait", timeout_s=WAIT_S)
 

@@ -62,7 +62,7 @@ def offer_and_pool(owner: Visitor, admin: Visitor) -> None:
     expect(page.locator("#nodes")).to_contain_text("Lends to you")
 
 
-def test_an_owner_pools_a_machine_sees_what_runs_on_it_and_pauses(sites: tuple[Site, Site]) -> None:
+def test_owner_pools_a_machine_sees_its_work_and_pauses_lending(sites: tuple[Site, Site]) -> None:
     lab, home = sites
     with chromium() as browser, visitor(browser, home) as owner, visitor(browser, lab) as admin:
         log_in(owner)

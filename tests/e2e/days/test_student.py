@@ -92,7 +92,7 @@ def test_a_task_with_a_folder_and_a_secret_leaves_its_results(student: Visitor, 
     assert student.complaints == []
 
 
-def test_a_service_is_changed_and_goes_back(student: Visitor) -> None:
+def test_service_is_changed_and_rolled_back_in_the_browser(student: Visitor) -> None:
     page = begin(student, "greeter", SERVICE)
     page.get_by_label("Service or task").select_option("service")
     page.get_by_label("Variables").fill("GREETING=one")

@@ -150,7 +150,7 @@ def image_built_again(side):
         image_built_again,
     ],
 )
-def test_a_line_does_what_it_does_with_compose(day, site, docker_client, tmp_path, monkeypatch):
+def test_everyday_commands_behave_as_in_docker_compose(day, site, docker_client, tmp_path, monkeypatch):
     base.ensure_base_image(docker_client.api, timeout_s=PATIENCE_S)
     seen = []
     for name, where in (("compose", None), ("site", site)):

@@ -37,7 +37,7 @@ def prepared(case, folder):
 
 @pytest.mark.timeout(3 * PATIENCE_S)
 @pytest.mark.parametrize("case", sorted(one.name for one in CASES.iterdir()))
-def test_a_file_means_the_same_as_with_compose(case, site, docker_client, tmp_path, monkeypatch):
+def test_compose_file_behaves_as_in_docker_compose(case, site, docker_client, tmp_path, monkeypatch):
     engine = docker_client.api
     base.ensure_base_image(engine, timeout_s=PATIENCE_S)
     theirs = with_compose(prepared(case, tmp_path / "compose"), engine)
@@ -59,7 +59,7 @@ def test_a_file_means_the_same_as_with_compose(case, site, docker_client, tmp_pa
     assert not silent, "\n".join(silent)
 
 
-def test_a_difference_counts_unless_deploy_lists_its_member():
+def test_difference_from_compose_counts_unless_deploy_reports_the_field():
     theirs, ours = {"User": "7", "variable A": "A="}, {"User": "8"}
     assert len(silent_differences("web", theirs, ours, ["services.db.user"])) == 2
     assert silent_differences("web", theirs, ours, ["services.web.user", "services.web.env_file[0]"]) == []

@@ -54,7 +54,7 @@ def deploy(site: Site, who: Identity, **changes: Any) -> str:
     return str(answer["EnsembleID"])
 
 
-def test_the_owner_sees_it_and_a_stranger_does_not(site: Site) -> None:
+def test_deployment_is_visible_to_its_owner_and_not_to_other_users(site: Site) -> None:
     pk = deploy(site, site.alice)
     assert site.ask(site.alice, "status", ID=pk) == {"Status": "Preparing", "Error": ""}
     assert site.ask(site.admin, "status", ID=pk)["Status"] == "Preparing"
@@ -69,7 +69,7 @@ def test_the_owner_sees_it_and_a_stranger_does_not(site: Site) -> None:
     assert refused.value.status == 404
 
 
-def test_spellings_of_the_reference_are_accepted(site: Site) -> None:
+def test_field_spellings_of_the_reference_dms_are_accepted(site: Site) -> None:
     pk = deploy(site, site.alice)
     assert site.ask(site.alice, "status", id=pk)["Status"] == "Preparing"
     assert site.ask(site.alice, "list", limit=1, sort_by="name")["Total"] == 1
@@ -101,7 +101,7 @@ def test_the_list_is_filtered_sorted_and_paged(site: Site) -> None:
         assert refused.value.hint
 
 
-def test_the_manifest_names_everything(site: Site) -> None:
+def test_manifest_lists_orchestrator_allocations_nodes_and_metadata(site: Site) -> None:
     pk = deploy(site, site.alice)
     deployment_advance(pk)
     manifest = site.ask(site.alice, "manifest", ID=pk)["Manifest"]
@@ -113,7 +113,7 @@ def test_the_manifest_names_everything(site: Site) -> None:
     assert manifest["metadata"] == {"name": "first", "team": "x"}
 
 
-def test_shutdown_works_before_anything_runs_and_is_refused_at_the_end(site: Site) -> None:
+def test_shutdown_works_before_the_start_and_is_refused_after_the_end(site: Site) -> None:
     pk = deploy(site, site.alice)
     assert site.ask(site.alice, "shutdown", ID=pk) == {"OK": True, "Error": ""}
     assert deployment_advance(pk) == states.COMPLETED
@@ -173,7 +173,7 @@ class Chatty:
 
 
 @pytest.mark.timeout(60)  # a copy of the text for each line would take minutes
-def test_a_long_log_is_answered_with_its_newest_part(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_log_is_truncated_to_its_newest_part(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_interfaces.WORKER_INTERFACES, "logs", Chatty())
     answer = site.ask(site.alice, "new", Ensemble=world.ensemble({"one": world.allocation()}))
     deployment_advance(answer["EnsembleID"])

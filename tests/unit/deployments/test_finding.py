@@ -15,7 +15,7 @@ from tests.unit.deployments import world
 pytestmark = pytest.mark.django_db
 
 
-def test_a_name_means_the_one_that_lives_else_the_newest() -> None:
+def test_name_resolves_to_the_active_deployment_or_else_the_newest() -> None:
     node, alice, bob = world.make_node(), world.make_owner("alice"), world.make_owner("bob")
     text = world.ensemble({"one": world.allocation()}, metadata={"name": "hello"})
 
@@ -44,7 +44,7 @@ def test_a_name_means_the_one_that_lives_else_the_newest() -> None:
         deployment_get(alice, "hello")
 
 
-def test_what_is_not_there_says_how_to_find_what_is() -> None:
+def test_unknown_deployment_returns_404_with_a_hint_to_list_all() -> None:
     world.make_node()
     with pytest.raises(Refusal) as refused:
         deployment_get(world.make_owner(), "nosuch")

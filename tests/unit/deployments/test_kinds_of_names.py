@@ -107,7 +107,7 @@ def test_every_model_with_a_name_is_listed():
 
 
 @pytest.mark.parametrize("kind", OWNED)
-def test_name_means_ones_own_or_the_only_one(scene, kind):
+def test_name_resolves_to_the_callers_own_object_or_the_only_match(scene, kind):
     add, find = OWNED[kind]
     add(scene, scene.alice)
     assert find(scene.root, NAME).owner == scene.alice
@@ -128,13 +128,13 @@ def test_own_schedule_without_a_run_does_not_mean_somebody_elses_work(scene):
     assert caught.value.code == "not_found"
 
 
-def test_hours_of_two_running_namesakes_are_ambiguous(scene):
+def test_pausing_hours_by_a_name_shared_by_two_deployments_is_ambiguous(scene):
     for _ in range(2):
         add_deployment(scene, scene.alice, hours="Mon-Fri 08:00-18:00")
     assert scene.refusal("schedule/pause", ID=NAME).code == "ambiguous"
 
 
-def test_beginning_of_two_array_ids_is_ambiguous(scene):
+def test_prefix_of_two_array_ids_is_ambiguous(scene):
     for key in ("12345678a", "12345678b"):
         Array.objects.create(id=key, owner=scene.alice, orchestrator=scene.node, total=1, ensemble={})
     with pytest.raises(Refusal, match="12345678a, 12345678b"):

@@ -148,7 +148,7 @@ later_work = pytest.mark.parametrize(
 
 @later_work
 @pytest.mark.parametrize("owner", ["alice", "bob"])
-def test_later_run_is_refused_when_only_a_namesake_is_left(scene, kind, store, run, owner):
+def test_later_run_is_refused_if_only_another_owners_object_has_the_name(scene, kind, store, run, owner):
     meant = kind.add(scene, getattr(scene, owner))
     store(scene, kind)
     kind.add(scene, scene.root)
@@ -160,7 +160,7 @@ def test_later_run_is_refused_when_only_a_namesake_is_left(scene, kind, store, r
 
 @later_work
 @pytest.mark.parametrize("newcomer", ["alice", "root"])
-def test_later_run_ignores_a_new_namesake(scene, kind, store, run, newcomer):
+def test_later_run_ignores_a_new_object_with_the_same_name(scene, kind, store, run, newcomer):
     kind.add(scene, scene.bob)
     store(scene, kind)
     kind.add(scene, getattr(scene, newcomer))
@@ -174,7 +174,7 @@ def test_ambiguous_name_is_refused_with_the_choices(scene, kind):
     assert f"bob/{NAME}" in message and f"root/{NAME}" in message
 
 
-def test_applying_a_schedule_again_takes_the_persons_own(scene, kind):
+def test_applying_a_schedule_again_resolves_to_the_users_own_object(scene, kind):
     kind.add(scene, scene.bob)
     set_schedule(scene, kind)
     kind.add(scene, scene.alice)
@@ -183,7 +183,7 @@ def test_applying_a_schedule_again_takes_the_persons_own(scene, kind):
 
 
 @pytest.mark.parametrize("kind", ["datasets", "disk_images"], indirect=True)
-def test_apply_does_not_pass_to_another_person(scene, kind):
+def test_apply_refuses_to_switch_to_the_object_of_another_owner(scene, kind):
     meant = kind.add(scene, scene.bob)
     scene.run(make_job(kind))
     set_schedule(scene, kind)
@@ -223,14 +223,14 @@ def test_plan_shows_another_owner_of_a_secret_with_the_same_value(scene):
     assert f"the secret {NAME} has another owner" in str(scene.plan(make_job(SECRETS))["Difference"])
 
 
-def test_work_counts_as_a_user_of_the_secret_that_it_meant(scene):
+def test_work_is_listed_as_consumer_only_of_the_secret_it_referenced(scene):
     shared = SECRETS.add(scene, scene.bob)
     set_schedule(scene, SECRETS)
     own = SECRETS.add(scene, scene.alice)
     assert list_secret_consumers(Secret.objects.all()) == {shared.pk: [Schedule.objects.get()], own.pk: []}
 
 
-def test_operator_who_withdraws_twice_does_not_hit_a_namesake(scene):
+def test_withdrawing_twice_does_not_hit_another_owners_dataset_of_the_same_name(scene):
     DATASETS.add(scene, scene.root)
     DATASETS.add(scene, scene.bob)
     scene.ask("/dms/node/volume/dataset/withdraw", scene.root, Name=NAME)
@@ -239,7 +239,7 @@ def test_operator_who_withdraws_twice_does_not_hit_a_namesake(scene):
 
 @pytest.mark.long
 @pytest.mark.django_db(transaction=True)
-def test_migration_finds_the_owners_that_were_meant(scene):
+def test_migration_fills_in_the_owners_of_referenced_objects(scene):
     for name, kind in KINDS.items():
         kind.add(scene, scene.bob)
         set_schedule(scene, kind, name)

@@ -37,7 +37,7 @@ def finished(site: Site, who, days_ago: int = 0) -> Deployment:
     return Deployment.objects.get(pk=made)
 
 
-def test_what_is_deleted_is_gone_and_leaves_a_tombstone(site: Site) -> None:
+def test_deleted_deployment_is_purged_and_leaves_a_tombstone(site: Site) -> None:
     ended = finished(site, site.alice)
     assert ended.status == "Completed"
     assert site.ask(site.alice, "delete", ID=ended.pk)["OK"]
@@ -54,7 +54,7 @@ def test_what_is_deleted_is_gone_and_leaves_a_tombstone(site: Site) -> None:
     assert purge_deleted_deployments(removed.append) == 0
 
 
-def test_what_another_site_is_still_to_be_told_to_stop_waits_for_that(site: Site) -> None:
+def test_purge_waits_until_another_site_has_been_told_to_stop(site: Site) -> None:
     ended = finished(site, site.alice)
     part = Part.objects.create(
         deployment=ended,
@@ -74,7 +74,7 @@ def test_what_another_site_is_still_to_be_told_to_stop_waits_for_that(site: Site
             transaction.set_rollback(True)
 
 
-def test_what_ran_for_another_site_waits_until_that_knows_how_it_has_ended(site: Site) -> None:
+def test_purge_of_a_guest_job_waits_until_its_site_knows_the_outcome(site: Site) -> None:
     ended = finished(site, site.alice)
     job = Job.objects.create(deployment=ended, site="did:key:zThere", epoch=1, confirmed_at=timezone.now())
     site.ask(site.alice, "delete", ID=ended.pk)
@@ -87,7 +87,7 @@ def test_what_ran_for_another_site_waits_until_that_knows_how_it_has_ended(site:
             transaction.set_rollback(True)
 
 
-def test_what_runs_or_belongs_to_others_is_not_deleted(site: Site) -> None:
+def test_running_or_foreign_deployment_is_not_deleted(site: Site) -> None:
     made = site.ask(site.alice, "new", Ensemble=world.ensemble({"one": world.allocation()}))["EnsembleID"]
     with pytest.raises(Refusal) as runs:
         site.ask(site.alice, "delete", ID=made)
@@ -103,7 +103,7 @@ def test_what_runs_or_belongs_to_others_is_not_deleted(site: Site) -> None:
     assert Deployment.objects.filter(delete_wanted=False).count() == 2
 
 
-def test_prune_takes_what_ended_before(site: Site) -> None:
+def test_prune_deletes_deployments_that_ended_before_the_cutoff(site: Site) -> None:
     old, new = finished(site, site.alice, 9), finished(site, site.alice, 1)
     assert site.ask(site.alice, "prune", Before="7d", DryRun=True)["Deployments"] == [old.pk]
     assert visible_to(site.alice).count() == 2
@@ -116,7 +116,7 @@ def test_prune_takes_what_ended_before(site: Site) -> None:
             site.ask(site.alice, "prune", **wrong)
 
 
-def test_the_oldest_kept_logs_go_first() -> None:
+def test_oldest_logs_are_removed_first() -> None:
     kept = [RetainedOutput(Path(str(age)), 1000.0 - age, 10) for age in (1, 2, 3, 50)]
     assert [one.at for one in select_outputs_to_remove(kept, now=1000, most_s=40, max_bytes=99)] == [950.0]
     assert [one.at for one in select_outputs_to_remove(kept, now=1000, most_s=99, max_bytes=25)] == [
@@ -125,19 +125,19 @@ def test_the_oldest_kept_logs_go_first() -> None:
     ]
 
 
-def test_the_logs_of_an_array_go_only_for_their_size() -> None:
+def test_array_logs_are_removed_only_for_size_and_not_for_age() -> None:
     old = RetainedOutput(Path("old"), 0.0, 10, ageless=True)
     assert select_outputs_to_remove([old], now=1000, most_s=40, max_bytes=99) == []
     assert select_outputs_to_remove([old], now=1000, most_s=40, max_bytes=9) == [old]
 
 
-def test_whoever_keeps_most_loses_their_oldest_first() -> None:
+def test_owner_with_the_most_logs_loses_their_oldest_first() -> None:
     old = RetainedOutput(Path("old"), 900.0, 10, owner=1)
     flood = [RetainedOutput(Path(str(age)), 1000.0 - age, 10, owner=2) for age in range(5)]
     assert select_outputs_to_remove([old, *flood], now=1000, most_s=999, max_bytes=30) == flood[2:]
 
 
-def test_folders_of_nobody_are_swept(site: Site) -> None:
+def test_orphaned_log_folders_are_removed(site: Site) -> None:
     shutil.rmtree(get_logs_root(), ignore_errors=True)  # what tests before this one kept
     ended = finished(site, site.alice)
     for name in (ended.pk, "f" * 64):
@@ -171,7 +171,7 @@ def test_results_outlast_large_logs_and_wait_for_their_orchestrator(
     assert not (folders[1] / RESULTS).exists()
 
 
-def test_large_results_go_before_any_log(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_results_are_removed_before_any_log(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     shutil.rmtree(get_logs_root(), ignore_errors=True)
     monkeypatch.setitem(NUMBERS.__dict__, "log_kept_max_bytes", 100)
     monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1_500)

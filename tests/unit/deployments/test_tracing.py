@@ -70,9 +70,7 @@ def test_a_sweep_continues_the_trace_and_its_idle_steps_add_nothing(db: None, ap
     assert submission.members["dms.deployment"] == step.members["dms.deployment"] == deployment.pk
 
 
-def test_a_step_that_another_call_causes_is_in_the_deployments_trace_with_a_link(
-    db: None, apm: Collector
-) -> None:
+def test_step_caused_by_another_call_joins_the_deployment_trace_with_a_link(db: None, apm: Collector) -> None:
     deployment = submitted()
     with TRACES.span("other", start=True):
         deployment_advance(deployment.pk)
@@ -81,7 +79,7 @@ def test_a_step_that_another_call_causes_is_in_the_deployments_trace_with_a_link
     assert "dms.deployment" not in other.members
 
 
-def test_the_trace_of_an_old_deployment_takes_no_more_work(db: None, apm: Collector) -> None:
+def test_trace_of_an_old_deployment_gets_no_more_spans(db: None, apm: Collector) -> None:
     deployment = submitted()
     Deployment.objects.update(created_at=timezone.now() - timedelta(seconds=NUMBERS.trace_follow_s + 1))
     with trace_deployment("late", deployment.pk):
@@ -103,7 +101,7 @@ def test_a_full_trace_takes_no_more_spans_and_a_call_begins_another(apm: Collect
     assert (call.name, call.parent) == ("call", "")
 
 
-def test_without_traces_following_asks_no_query(db: None, django_assert_num_queries) -> None:
+def test_following_a_trace_makes_no_query_when_tracing_is_off(db: None, django_assert_num_queries) -> None:
     deployment = submitted()
     assert deployment.trace == ""
     with django_assert_num_queries(0), trace_deployment("step", deployment.pk):
@@ -137,7 +135,7 @@ def test_another_site_cannot_switch_traces_on(here: House) -> None:
 
 
 @signed
-def test_a_reader_that_drops_the_traceparent_finds_the_signature_valid(here: House, apm: Collector) -> None:
+def test_signature_stays_valid_when_the_traceparent_is_dropped(here: House, apm: Collector) -> None:
     with TRACES.span("call", start=True):
         document = json.loads(get_local_actor().compose(here.handle, "/test/who", {}).to_json())
         assert document.pop("traceparent") == carried()

@@ -59,7 +59,7 @@ def told(row: Allocation) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("places", [(0, 1), (1, 2)])
-def test_machines_of_one_site_are_told_each_others_address(
+def test_allocations_on_machines_of_one_site_get_each_others_addresses(
     machines: list[Node], places: tuple[int, int]
 ) -> None:
     deployment = world.submit(machines[0], world.make_owner(), tree(*(machines[number] for number in places)))
@@ -74,7 +74,7 @@ def test_machines_of_one_site_are_told_each_others_address(
     assert [told(row) for row in rows] == [expected, expected]
 
 
-def test_the_host_is_where_the_site_tells_others_that_it_is(
+def test_host_machine_uses_the_published_address_of_the_site(
     machines: list[Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DMS_ADVERTISE", "https://dms.example.org")
@@ -84,7 +84,7 @@ def test_the_host_is_where_the_site_tells_others_that_it_is(
     assert (found["DMS_WEB0_HOST"], found["DMS_WEB1_HOST"]) == ("dms.example.org", "10.0.0.1")
 
 
-def test_a_commit_tells_of_each_port_at_which_machine_it_is(machines: list[Node]) -> None:
+def test_commit_response_gives_the_host_address_of_each_port(machines: list[Node]) -> None:
     other, now = world.make_owner("orchestrator"), timezone.now()
     ensemble, _ = parse_or_refuse(tree(*machines[1:]))
     respond_to_bid_request(other, RequestedEnsemble.from_ensemble(ensemble).document("ab" * 32, 1), now)

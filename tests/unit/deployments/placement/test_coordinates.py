@@ -41,7 +41,7 @@ ENSEMBLE, _ = parse_or_refuse(
 )
 
 
-def test_terms_tell_coordinates_or_none() -> None:
+def test_bid_terms_round_trip_with_and_without_coordinates() -> None:
     told = BidTerms(coordinates=SYDNEY).document()
     assert told["Coordinates"] == ["-33.9", "151.2"]
     assert BidTerms.parse(told).coordinates == SYDNEY
@@ -64,7 +64,7 @@ def test_terms_tell_coordinates_or_none() -> None:
         "x",
     ],
 )
-def test_what_is_nowhere_on_earth_is_no_bid(told: Any) -> None:
+def test_bid_with_invalid_coordinates_is_rejected(told: Any) -> None:
     with pytest.raises(ValueError):
         BidTerms.parse({"Coordinates": told})
 
@@ -80,7 +80,7 @@ def bids(name: str, count: int, where: Coordinates | None, price: int) -> list[P
 
 @databases
 @pytest.mark.parametrize("where", [SYDNEY, None])
-def test_who_is_too_far_takes_no_place_among_those_that_are_measured(where: Coordinates | None) -> None:
+def test_too_distant_bidder_is_not_selected_for_measurement(where: Coordinates | None) -> None:
     priced = [
         *bids("n", 1, BERLIN, 1),
         *bids("m", 2 * NUMBERS.edge_ways_max, where, 1),
@@ -94,7 +94,7 @@ def test_who_is_too_far_takes_no_place_among_those_that_are_measured(where: Coor
 
 
 @databases
-def test_who_is_near_by_its_own_word_alone_gets_nothing() -> None:
+def test_bidder_with_false_nearby_coordinates_does_not_win_unmeasured() -> None:
     (here,), (far,), (near,), (liar,) = (
         bids("n", 1, BERLIN, 1),
         bids("m", 1, SYDNEY, 1),
@@ -125,7 +125,9 @@ def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[House]:
 
 @databases
 @pytest.mark.parametrize(("where", "measured"), [(SYDNEY, 0), (PARIS, 1), (None, 1)])
-def test_a_round_measures_what_light_allows(here: House, where: Coordinates | None, measured: int) -> None:
+def test_round_measures_only_links_that_distance_allows(
+    here: House, where: Coordinates | None, measured: int
+) -> None:
     place = {"continent": "Europe", "country": "DE", "city": "Berlin"}
     Node.objects.update(observed_location={"place": place, "coordinates": list(BERLIN)})
     able(here)

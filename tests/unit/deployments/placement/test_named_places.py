@@ -49,7 +49,7 @@ def add_second_machine(there: Provider) -> str:
     return second.actor.host
 
 
-def test_names_in_the_file_become_ids(here, there):
+def test_machine_names_in_the_file_are_resolved_to_ids(here, there):
     text = write_ensemble(node={"peer": here.node.name}, exclude_peers=[there.other.name, "joins-later"])
     submitted = parse_submitted_file(text)
     ensemble = submitted.parsed.require_ensemble()
@@ -58,7 +58,7 @@ def test_names_in_the_file_become_ids(here, there):
     assert here.node.peer_id in submitted.text
 
 
-def test_on_overrides_the_file_in_each_of_its_forms(here, there):
+def test_on_option_overrides_the_file_in_each_of_its_forms(here, there):
     text = write_ensemble(node={"peer": there.peer_id}, site=there.other.did)
     canonical = serialize_ensemble(parse_submitted_file(text).parsed.require_ensemble())
     for form in (text, json.loads(text), canonical):
@@ -66,7 +66,7 @@ def test_on_overrides_the_file_in_each_of_its_forms(here, there):
         assert (ensemble.nodes["n"].peer, ensemble.site) == (here.node.peer_id, "")
 
 
-def test_each_listed_name_means_its_machine(here, there):
+def test_each_listed_name_resolves_to_its_machine(here, there):
     add_second_machine(there)
     resolve_any_site_node(there.peer_id)
     for name in (here.node.name, "twin", "twin", "", here.node.peer_id, there.other.did):
@@ -138,7 +138,7 @@ def test_a_version_cannot_name_a_site_and_keep_running_elsewhere(here, there):
         call(here, "deployment/update", EnsembleID=key, Ensemble=write_ensemble(), On=there.other.name)
 
 
-def test_a_site_named_like_a_did_does_not_get_the_consent(here, there):
+def test_site_named_like_another_sites_did_does_not_get_its_consent(here, there):
     upsert_peer(Other(name=there.other.did).record(), Peer.Via.HELLO)
     call(here, "deployment/consent/accept", Site=there.other.did)
     assert AcceptedSite.objects.get().site == there.other.did

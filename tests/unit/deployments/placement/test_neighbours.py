@@ -68,13 +68,13 @@ def finished(row: Deployment) -> None:
     assert sorted(held) == sorted({port for ports in public(row).values() for port in ports})
 
 
-def test_nothing_is_in_the_way_on_a_node_with_room_for_both() -> None:
+def test_update_waits_for_nothing_on_a_node_with_capacity_for_both_versions() -> None:
     row = running(web=service(1, cores=1))
     assert ways(standing_by(row, web=service(2, cores=1))) == {"web": ([], "")}
     finished(row)
 
 
-def test_the_room_of_an_instance_that_is_ending_spares_the_next_update_a_gap() -> None:
+def test_capacity_of_an_ending_instance_lets_the_next_update_avoid_downtime() -> None:
     row = running(web=service(1, cores=1))
     standing_by(row, web=service(2, cores=1))
     while row.allocations.get().round == 1:
@@ -85,7 +85,7 @@ def test_the_room_of_an_instance_that_is_ending_spares_the_next_update_a_gap() -
     finished(row)
 
 
-def test_the_dry_run_says_what_is_missing_beside_what_stays() -> None:
+def test_dry_run_reports_the_shortage_beside_unchanged_instances() -> None:
     row = running(db=service(cores=1), web=service(cores=0.5))
     larger = world.parse_or_refuse(tree(db=service(cores=1), web=service(cores=1.5)))[0]
     fit = preview_update_fit(row, larger, None, timezone.now())
@@ -93,7 +93,7 @@ def test_the_dry_run_says_what_is_missing_beside_what_stays() -> None:
 
 
 @pytest.mark.parametrize("port", [0, 20_000])
-def test_copies_share_their_port_while_they_come_change_and_go(port: int) -> None:
+def test_replicas_share_their_port_through_scaling_and_updates(port: int) -> None:
     row = running(web=service(1, ports=[port], replicas=2))
     [number] = public(row)["web-1"]
     for version, count in ((1, 3), (2, 3), (3, 2)):
@@ -103,7 +103,7 @@ def test_copies_share_their_port_while_they_come_change_and_go(port: int) -> Non
         assert list(public(row).values()) == [[number]] * count
 
 
-def test_a_full_node_and_a_full_quota_take_an_update() -> None:
+def test_update_succeeds_on_a_full_node_with_a_full_quota() -> None:
     row = running(web=service(1, cores=2))
     set_quota(row.owner, {"cpu_centicores": 200, "deployments": 1})
     assert ways(standing_by(row, web=service(2, cores=2))) == {"web": (["web"], NO_CAPACITY)}
@@ -125,7 +125,7 @@ def test_two_services_swap_their_ports() -> None:
     assert public(row) == {"a": [20_001], "b": [20_000]}
 
 
-def test_a_drawn_port_keeps_its_number_wherever_that_came_from() -> None:
+def test_dynamic_port_keeps_its_number_across_an_update() -> None:
     row = running(web=service(1, ports=[0]))
     PortReservation.objects.update(port=20_123)
     Allocation.objects.update(ports=[{"public": 20_123, "private": 80, "protocol": "tcp"}])
@@ -135,7 +135,7 @@ def test_a_drawn_port_keeps_its_number_wherever_that_came_from() -> None:
 
 
 @pytest.mark.parametrize("port", [0, 20_000])
-def test_nobody_waits_for_the_port_of_their_own_front(port: int) -> None:
+def test_update_does_not_wait_for_the_port_of_its_own_balancer(port: int) -> None:
     row = running(web=service(1, ports=[port], update=FIRST))
     before = public(row)
     assert ways(standing_by(row, web=service(2, ports=[port], update=FIRST))) == {"web": ([], "")}
@@ -143,7 +143,7 @@ def test_nobody_waits_for_the_port_of_their_own_front(port: int) -> None:
     assert public(row) == before
 
 
-def test_the_port_of_another_front_is_waited_for() -> None:
+def test_update_waits_for_a_port_held_by_another_balancer() -> None:
     row = running(web=service(ports=[20_000], update=FIRST))
     assert ways(standing_by(row, api=service(ports=[20_000], update=FIRST))) == {"api": (["web"], PORT)}
     finished(row)
@@ -176,7 +176,7 @@ def test_services_that_are_meant_to_share_a_volume_do_not_wait_for_each_other() 
 
 
 @pytest.mark.parametrize(("more", "way"), [({}, (["db"], VOLUME)), ({"update": FIRST}, ([], ""))])
-def test_an_unnamed_volume_has_one_writer_unless_the_order_says_otherwise(
+def test_unnamed_volume_has_one_writer_unless_the_update_order_allows_overlap(
     more: dict[str, Any], way: tuple[list[str], str]
 ) -> None:
     row = running(db=service(1))
@@ -186,20 +186,20 @@ def test_an_unnamed_volume_has_one_writer_unless_the_order_says_otherwise(
     assert ways(standing_by(row, db=service(2, **more))) == {"db": way}
 
 
-def test_what_a_canary_holds_back_lends_nothing() -> None:
+def test_instances_held_back_by_a_canary_lend_no_capacity() -> None:
     row = running(a=service(cores=0.5), b=service(cores=1.5))
     assert not standing_by(row, canary=1, a=service(cores=1.5), b=service(cores=0.5))
     assert row.instances.filter(status="running", desired="run").count() == 2
 
 
-def test_an_instance_is_placed_again_if_what_it_waits_for_stays_after_all() -> None:
+def test_instance_is_placed_again_if_the_instance_it_waits_for_is_kept() -> None:
     row = running(a=service(cores=0.5), b=service(cores=1))
     assert standing_by(row, a=service(cores=0.5), c=service(cores=1))["c"].blocked_by == ["b"]
     assert standing_by(row, b=service(cores=1), c=service(cores=1))["c"].blocked_by == ["a"]
     finished(row)
 
 
-def test_the_queue_expects_the_room_of_an_update_only_once() -> None:
+def test_queue_forecast_counts_the_capacity_of_an_update_once() -> None:
     limit = {"max_runtime": "60s"}
     row = world.submit(world.make_node(), world.make_owner(), tree(web=service(1, cores=2)) | limit)
     played(row)
@@ -210,7 +210,7 @@ def test_the_queue_expects_the_room_of_an_update_only_once() -> None:
     assert (Reservation.objects.count(), sum(one.amount.cpu_centicores for one in found)) == (2, 200)
 
 
-def test_an_instance_on_trial_restarts_without_its_neighbours() -> None:
+def test_failed_successor_restarts_without_restarting_other_services() -> None:
     row = running(db=service(), web=service(1))
     new = standing_by(row, db=service(), web=service(2, failure_recovery="one_for_all"))["web"]
     worked(row)
@@ -221,7 +221,7 @@ def test_an_instance_on_trial_restarts_without_its_neighbours() -> None:
     assert [one.stopping for one in row.allocations.all()] == [False, False]
 
 
-def test_an_instance_that_stands_by_keeps_its_room() -> None:
+def test_reservation_of_a_prepared_successor_does_not_expire() -> None:
     row = running(web=service(1))
     standing_by(row, web=service(2))
     assert ledger.delete_expired_reservations(timezone.now() + timedelta(days=1)) == 0

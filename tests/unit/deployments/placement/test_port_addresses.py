@@ -58,23 +58,23 @@ def test_a_compose_port_listens_where_the_file_says(port: str, expected: tuple[s
     assert compose(port) == ([expected], [])
 
 
-def test_a_port_on_what_is_no_address_is_not_opened() -> None:
+def test_port_with_an_invalid_address_is_not_opened() -> None:
     ports, lost = compose("inside:5432:5432")
     assert ports == [] and "not opened" in lost[0]
 
 
 @given(st.ip_addresses().filter(lambda found: not found.is_unspecified), st.integers(0, 65_535))
-def test_a_binding_is_read_as_it_was_written(address: Any, port: int) -> None:
+def test_port_binding_survives_formatting_and_parsing(address: Any, port: int) -> None:
     assert parse_port_binding(str(format_port_binding(str(address), port))) == (str(address), port)
 
 
 @pytest.mark.parametrize("public", ["127.0.0.1", "localhost:20432", "::1:20432", "127.0.0.1:99999", "1:2:3"])
-def test_a_wrong_address_is_an_error_and_no_open_port(public: str) -> None:
+def test_invalid_port_address_is_a_validation_error(public: str) -> None:
     parsed = parse_ensemble(json.dumps(of({"public": public})))
     assert [problem.path for problem in parsed.errors] == ["nodes.here.ports[0].public"]
 
 
-def test_it_goes_through_document_manifest_and_engine() -> None:
+def test_port_address_reaches_the_document_manifest_and_engine() -> None:
     ensemble = parse_ensemble(json.dumps(of({"public": "127.0.0.1:5432"}))).require_ensemble()
     assert deserialize_ensemble(serialize_ensemble(ensemble)) == ensemble
     assert parse_ensemble_document(serialize_ensemble(ensemble)).require_ensemble() == ensemble
@@ -109,7 +109,7 @@ def test_it_goes_through_document_manifest_and_engine() -> None:
 
 
 @pytest.mark.django_db
-def test_own_people_may_name_ports_that_other_sites_may_not() -> None:
+def test_local_users_may_bind_ports_that_other_sites_may_not() -> None:
     node, owner = world.make_node(), world.make_owner()
     tree = of({"public": "127.0.0.1:5432"})  # within the range for the own site
     asked = RequestedEnsemble.from_ensemble(parse_ensemble(json.dumps(tree)).require_ensemble())

@@ -44,7 +44,7 @@ def cores(site: Orchestrator, name: str, number: float) -> None:
     site.tree["allocations"][name]["resources"]["cpu"]["cores"] = number
 
 
-def test_a_new_instance_needs_a_bid_for_exactly_that(site: Orchestrator) -> None:
+def test_new_instance_requires_a_matching_bid(site: Orchestrator) -> None:
     site.run("one")
     with refused("no_bid"):
         site.wish("hold", "two", number=2).send()
@@ -55,7 +55,7 @@ def test_a_new_instance_needs_a_bid_for_exactly_that(site: Orchestrator) -> None
     assert Reservation.objects.count() == 1
 
 
-def test_a_bid_gives_room_once(site: Orchestrator) -> None:
+def test_bid_can_be_committed_only_once(site: Orchestrator) -> None:
     site.hold("one")
     site.tree["allocations"]["three"] = site.tree["allocations"].pop("one")
     site.tree["nodes"]["n"]["allocations"] = ["three"]
@@ -63,7 +63,7 @@ def test_a_bid_gives_room_once(site: Orchestrator) -> None:
         site.wish("hold", "three").send()
 
 
-def test_options_that_the_owner_has_not_allowed_are_refused_also_in_an_addition(site: Orchestrator) -> None:
+def test_disallowed_options_are_refused_in_added_instances_too(site: Orchestrator) -> None:
     site.run("one")
     site.tree["allocations"]["two"] |= {
         "executor": "docker",
@@ -75,7 +75,7 @@ def test_options_that_the_owner_has_not_allowed_are_refused_also_in_an_addition(
         site.wish("hold", "two", number=2).send()
 
 
-def test_a_later_ensemble_changes_nothing_that_an_instance_runs(site: Orchestrator) -> None:
+def test_later_ensemble_cannot_change_a_running_instance(site: Orchestrator) -> None:
     site.tree["scripts"] = {"setup": "echo first"}
     site.tree["allocations"]["one"]["provision"] = ["setup"]
     site.run("one")
@@ -148,9 +148,7 @@ def awaited_by_the_queue(site: Orchestrator) -> None:
 
 
 @pytest.mark.parametrize("change", [drained, without_executor, with_less_quota, full, awaited_by_the_queue])
-def test_an_ended_instance_starts_again_only_where_the_node_would_bid(
-    site: Orchestrator, change: Any
-) -> None:
+def test_ended_instance_restarts_only_if_the_node_would_still_bid(site: Orchestrator, change: Any) -> None:
     site.run("one", "two")
     site.stop("one")
     change(site)
@@ -163,7 +161,7 @@ def test_an_ended_instance_starts_again_only_where_the_node_would_bid(
 @pytest.mark.parametrize(
     "handler", [site_allocations.allocation_begun, site_allocations.allocation_restarted]
 )
-def test_the_right_to_an_ensemble_alone_starts_no_ended_instance(site: Orchestrator, handler: Any) -> None:
+def test_ensemble_capability_alone_cannot_start_an_ended_instance(site: Orchestrator, handler: Any) -> None:
     site.run("one", "two")
     site.stop("one")
     call = Call(site.site, site.node, timezone.now(), source="peer", path=build_allocation_path(ID, "start"))
@@ -177,7 +175,7 @@ def test_the_right_to_an_ensemble_alone_starts_no_ended_instance(site: Orchestra
     assert site.row("one").status == "pending"
 
 
-def test_an_addition_does_not_extend_the_time_that_a_job_has_announced(site: Orchestrator) -> None:
+def test_added_instance_does_not_extend_the_announced_job_runtime(site: Orchestrator) -> None:
     site.tree["max_runtime"] = "30m"
     site.run("one")
     deadline = site.job.deadline_at
@@ -190,14 +188,16 @@ def test_an_addition_does_not_extend_the_time_that_a_job_has_announced(site: Orc
 
 
 @pytest.mark.parametrize("deadline", ["9999-12-31T23:59:59-23:00", "0001-01-01T00:00:00+23:00"])
-def test_a_deadline_holds_room_no_longer_than_this_site_allows(site: Orchestrator, deadline: str) -> None:
+def test_reservation_expiry_is_capped_regardless_of_the_job_deadline(
+    site: Orchestrator, deadline: str
+) -> None:
     site.hold("one", deadline=deadline)
     site.wish("run", "one").send()
     most = timedelta(seconds=NUMBERS.deployment_deadline_max_s + NUMBERS.commit_lifetime_s)
     assert timezone.now() < Reservation.objects.get().expires_at <= timezone.now() + most
 
 
-def test_a_job_has_no_more_instances_than_a_report_lists(
+def test_job_cannot_have_more_instances_than_fit_in_a_report(
     site: Orchestrator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(admission, "INSTANCES_MAX", 1)
@@ -240,7 +240,7 @@ ONE = {"name": "one", "round": 1, "peer": "p", "desired": "run"}
     ],
     ids=str,
 )
-def test_a_part_that_makes_no_sense_is_refused_before_it_is_handled(odd: dict[str, Any]) -> None:
+def test_inconsistent_part_request_fails_validation(odd: dict[str, Any]) -> None:
     sound = {"ensemble_id": ID, "epoch": 1, "generation": 1, "instances": [ONE], "lease_s": 20}
     PartRequest.model_validate(sound)
     with pytest.raises(ValidationError):
@@ -259,7 +259,9 @@ WISHES = st.dictionaries(
 
 @settings(max_examples=25, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(WISHES, min_size=3, max_size=6))
-def test_any_sequence_of_parts_is_followed_or_refused(site: Orchestrator, parts: list[Any]) -> None:
+def test_any_sequence_of_part_requests_keeps_reservations_consistent(
+    site: Orchestrator, parts: list[Any]
+) -> None:
     with transaction.atomic():
         for number in range(3):
             site.bid(number, "one" if number < 2 else "two")

@@ -107,7 +107,7 @@ def given_back(there: Provider, deployment: Deployment) -> None:
     steps(deployment)
 
 
-def test_a_launch_takes_three_parts_and_then_none(pair: Deployment, there: Provider) -> None:
+def test_launch_sends_three_part_messages_and_then_only_polls(pair: Deployment, there: Provider) -> None:
     assert there.told == ["request", "commit", "allocate", "part"]
     assert ["Ensemble" in one.payload() for one in there.other.seen[1:]] == [True, False, False]
     assert {key[0]: one["Leased"] for key, one in there.jobs[pair.pk].instances.items()} == {
@@ -130,7 +130,7 @@ def test_repeated_and_late_reports_change_nothing(pair: Deployment, there: Provi
     ) == before
 
 
-def test_a_wish_outlasts_a_cut(pair: Deployment, there: Provider) -> None:
+def test_desired_state_is_delivered_after_a_network_outage(pair: Deployment, there: Provider) -> None:
     there.other.failures = [Unreachable("connect", "nobody listens")] * 9
     stopped(there, pair, "two")
     assert (current("two").status, wishes(there, pair)["two", 1]) == ("running", "run")
@@ -139,7 +139,7 @@ def test_a_wish_outlasts_a_cut(pair: Deployment, there: Provider) -> None:
     assert (current("two").status, untouched("one")) == ("terminated", True)
 
 
-def test_a_site_that_does_not_reach_the_generation_is_asked_again_after_a_pause(
+def test_site_behind_the_current_generation_is_retried_after_a_delay(
     pair: Deployment, there: Provider
 ) -> None:
     there.odd["part"], there.told = there.report(pair.pk), []
@@ -189,7 +189,7 @@ def test_a_restart_asks_for_the_next_attempt_once(pair: Deployment, there: Provi
     assert not current("two").restarting and untouched("one")
 
 
-def test_what_a_site_gives_back_joins_its_part_again_beside_the_other(
+def test_instance_given_back_by_a_site_rejoins_its_part_beside_the_other(
     pair: Deployment, there: Provider
 ) -> None:
     given_back(there, pair)
@@ -211,7 +211,9 @@ def test_a_refused_addition_leaves_the_running_instance_alone(pair: Deployment, 
     assert (part.state, part.behind, wishes(there, pair)["two", 1]) == (Part.State.ALLOCATED, False, "run")
 
 
-def test_of_a_lost_site_only_leased_instances_move(here: House, pair: Deployment, there: Provider) -> None:
+def test_only_leased_instances_of_a_lost_site_are_moved(
+    here: House, pair: Deployment, there: Provider
+) -> None:
     take_work(here)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     silent_for(LOST_TIMEOUT + timedelta(seconds=1))
@@ -222,9 +224,7 @@ def test_of_a_lost_site_only_leased_instances_move(here: House, pair: Deployment
     assert wishes(there, pair) == {("one", 1): "retire", ("two", 1): "run"}
 
 
-def test_an_instance_that_its_inbox_has_started_is_shown_as_running(
-    pair: Deployment, there: Provider
-) -> None:
+def test_instance_started_through_its_inbox_is_shown_as_running(pair: Deployment, there: Provider) -> None:
     stopped(there, pair, "two")
     there.states["two"] = "running"
     there.jobs[pair.pk].instances["two", 1] |= {"Desired": "run", "DesiredAttempt": 2}
@@ -237,7 +237,7 @@ def test_an_instance_that_its_inbox_has_started_is_shown_as_running(
 
 
 @pytest.mark.parametrize("ahead", [0, 5], ids=["the same generation", "a later generation"])
-def test_a_restored_orchestrator_ends_what_its_backup_does_not_know(
+def test_restored_orchestrator_retires_instances_missing_from_its_backup(
     pair: Deployment, there: Provider, ahead: int
 ) -> None:
     job = there.jobs[pair.pk]
@@ -249,7 +249,7 @@ def test_a_restored_orchestrator_ends_what_its_backup_does_not_know(
     assert (untouched("one"), untouched("two"), Part.objects.get().behind) == (True, True, False)
 
 
-def test_a_restored_provider_is_told_the_part_again(pair: Deployment, there: Provider) -> None:
+def test_restored_provider_is_sent_the_part_again(pair: Deployment, there: Provider) -> None:
     job = there.jobs[pair.pk]
     backup = PlayedJob(job.epoch, job.generation, dict(job.instances))
     stopped(there, pair, "two")
@@ -263,7 +263,7 @@ def test_a_restored_provider_is_told_the_part_again(pair: Deployment, there: Pro
     )
 
 
-def test_what_a_restored_provider_no_longer_has_counts_as_ended(pair: Deployment, there: Provider) -> None:
+def test_instance_missing_at_a_restored_provider_counts_as_failed(pair: Deployment, there: Provider) -> None:
     there.jobs.clear()
     there.refuses["state"] = Refusal("not_authorized", "it has no right to that ensemble", status=403)
     for _ in range(2):
@@ -272,7 +272,7 @@ def test_what_a_restored_provider_no_longer_has_counts_as_ended(pair: Deployment
     assert again(pair).status == states.UPDATING  # `one` is redeployed
 
 
-def test_after_the_right_has_ended_an_instance_stops_but_does_not_start(
+def test_after_the_token_expires_an_instance_can_stop_but_not_start(
     pair: Deployment, there: Provider
 ) -> None:
     there.refuses["part"] = Refusal("not_authorized", "the token has expired", status=403)
@@ -305,7 +305,7 @@ def test_a_site_that_refuses_the_stop_learns_from_its_report_that_the_job_is_ove
     assert "is over" in reports(there, pair)
 
 
-def test_a_token_for_the_earlier_messages_alone_keeps_the_part_whole(here: House, there: Provider) -> None:
+def test_token_for_only_the_legacy_messages_keeps_the_legacy_protocol(here: House, there: Provider) -> None:
     Anchor.objects.filter(kind=Anchor.Kind.PROVIDE).delete()
     known(here, there, *(f"/dms/deployment/{word}" for word in ("request", "commit", "allocate", "revert")))
     Peer.objects.update(version=CHANGING)
@@ -316,7 +316,7 @@ def test_a_token_for_the_earlier_messages_alone_keeps_the_part_whole(here: House
 
 
 @whole_only
-def test_a_site_with_a_whole_part_is_asked_for_another_only_after_its_upgrade(
+def test_legacy_site_is_asked_for_a_second_part_only_after_its_upgrade(
     pair: Deployment, there: Provider
 ) -> None:
     assert "cannot take a second one" in list_excluded_sites(pair)[there.other.did]
@@ -410,7 +410,7 @@ def test_messages_name_the_round_of_an_instance(
     assert given == [2, 1]
 
 
-def test_files_go_to_an_instance_that_stands_by_but_not_to_one_that_has_ended(
+def test_files_are_served_to_a_standby_instance_but_not_to_an_ended_one(
     here: House, pair: Deployment, there: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     digest = "ab" * 32
@@ -429,7 +429,7 @@ def test_files_go_to_an_instance_that_stands_by_but_not_to_one_that_has_ended(
         files.ensemble_files(call, asked)
 
 
-def test_a_start_takes_back_the_stop_of_the_last_instance(here: House, there: Provider) -> None:
+def test_start_cancels_the_pending_stop_of_the_last_instance(here: House, there: Provider) -> None:
     deployment = running(here, there)
     request_allocation_stop(current("one"), **ANN)
     steps(deployment)
@@ -451,7 +451,7 @@ def updated(deployment: Deployment) -> BidRequest:
     return bids_in(deployment)
 
 
-def test_only_a_direct_request_to_its_site_names_an_outdated_instance(pair: Deployment) -> None:
+def test_outdated_instances_are_named_only_in_direct_requests_to_their_site(pair: Deployment) -> None:
     request, peer = updated(pair), Peer.objects.get()
     told = {"Outdated": {"Instances": ["one~1"], "Back": False}}
     assert build_site_bid_request(request, peer) == request.request | told
@@ -460,7 +460,9 @@ def test_only_a_direct_request_to_its_site_names_an_outdated_instance(pair: Depl
     assert build_site_bid_request(request, peer) == request.request
 
 
-def test_an_instance_waits_for_what_its_site_has_found_in_its_way(pair: Deployment, there: Provider) -> None:
+def test_instance_waits_for_the_blocking_instances_reported_by_its_site(
+    pair: Deployment, there: Provider
+) -> None:
     updated(pair)
     steps(pair)
     there.prepared = True

@@ -15,7 +15,7 @@ WARNING = "cannot use free disk there, and ends if it writes more than 1 GiB"
 
 
 @pytest.mark.parametrize(("release", "is_fixed"), [("0.1.0", True), ("0.5.0", True), ("0.6.0", False)])
-def test_earlier_provider_gets_a_fixed_disk_and_the_owner_is_told(
+def test_earlier_provider_gets_a_fixed_disk_and_the_owner_is_warned(
     here: House, there: Provider, is_fixed: bool
 ) -> None:
     allocations = {"one": world.allocation(resources=RESOURCES)}

@@ -95,7 +95,7 @@ def test_a_request_is_answered_with_a_signed_bid_once(node: Node, other: Identit
         parse_bid_response(first[0], ensemble_id=ID, nonce=2, keys={node.peer_id: node_key().public})
 
 
-def test_a_job_keeps_images_for_its_person_and_counts_for_its_site(node: Node, other: Identity) -> None:
+def test_job_keeps_images_per_person_and_reserves_for_its_site(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree(), person="a" * 16)
     assert {build_work_order(row).owner_did for row in Allocation.objects.all()} == {
@@ -104,7 +104,7 @@ def test_a_job_keeps_images_for_its_person_and_counts_for_its_site(node: Node, o
     assert {row.owner for row in Reservation.objects.all()} == {other}
 
 
-def test_of_later_waves_only_who_can_take_it_says_anything(
+def test_only_capable_providers_answer_later_waves(
     node: Node, other: Identity, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent: list[int] = []
@@ -121,7 +121,7 @@ def test_of_later_waves_only_who_can_take_it_says_anything(
     assert sent == [0, 2]
 
 
-def test_bidding_for_a_thousand_nodes_asks_the_database_as_often_as_for_ten(
+def test_query_count_of_bidding_is_the_same_for_ten_and_a_thousand_nodes(
     node: Node, other: Identity, django_assert_max_num_queries: Any
 ) -> None:
     Node.objects.update(preferences={"owner_share": 50})
@@ -135,7 +135,7 @@ def test_bidding_for_a_thousand_nodes_asks_the_database_as_often_as_for_ten(
         assert sum("V1" in one for one in bids) == min(count, 100)
 
 
-def test_what_one_site_asks_is_kept_up_to_a_bound(
+def test_stored_bid_requests_per_site_are_bounded(
     node: Node, other: Identity, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     size = len(json.dumps(asked_for(tree())))
@@ -170,19 +170,19 @@ def test_a_refusal_is_signed_and_says_every_reason(node: Node, other: Identity) 
     "request_list",
     [[], [{"V1": {}}], [{"V1": {"NodeID": "a", "Resources": {"cpu": {"cores": -1}}}}], ["x"], [{"V1": None}]],
 )
-def test_a_request_that_makes_no_sense_is_refused_with_where(other: Identity, request_list: Any) -> None:
+def test_invalid_bid_request_is_refused_with_the_field_path(other: Identity, request_list: Any) -> None:
     with pytest.raises(Refusal) as refused:
         respond_to_bid_request(other, {"ID": ID, "Nonce": 1, "Request": request_list}, timezone.now())
     assert refused.value.code == "invalid_bid_request"
     assert refused.value.reasons[0].path.startswith("Request")
 
 
-def test_a_plan_leaves_nothing_behind(node: Node, other: Identity) -> None:
+def test_nonbinding_request_stores_nothing(node: Node, other: Identity) -> None:
     assert respond_to_bid_request(other, asked_for(tree()), timezone.now(), binding=False)
     assert not BidRequest.objects.exists()
 
 
-def test_what_was_bid_is_committed_once_and_started_when_allocated(node: Node, other: Identity) -> None:
+def test_bid_is_committed_once_and_starts_when_allocated(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     answer = commit(other, node, tree())
     assert commit(other, node, tree()) == answer
@@ -217,7 +217,7 @@ def test_an_orchestrator_that_asks_too_early_for_results_is_told_to_wait(node: N
     assert not allocation_results(call, asked).awaited
 
 
-def test_only_what_was_bid_is_committed(node: Node, other: Identity) -> None:
+def test_commit_that_differs_from_the_bid_is_refused(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     more = tree()
     more["allocations"]["one"]["resources"]["ram"]["size"] = "300MiB"
@@ -233,7 +233,7 @@ def test_only_what_was_bid_is_committed(node: Node, other: Identity) -> None:
     assert not Reservation.objects.exists() and not Deployment.objects.exists()
 
 
-def test_nobody_touches_the_ensemble_of_another(node: Node, other: Identity) -> None:
+def test_site_cannot_commit_or_allocate_the_ensemble_of_another_site(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     thief = world.make_owner("thief")
@@ -246,7 +246,7 @@ def test_nobody_touches_the_ensemble_of_another(node: Node, other: Identity) -> 
     assert hidden.value.code == "not_found"
 
 
-def test_what_is_not_allocated_in_time_is_freed(node: Node, other: Identity) -> None:
+def test_commit_that_is_not_allocated_in_time_is_released(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     Job.objects.update(committed_until=timezone.now() - timedelta(seconds=1))
@@ -261,7 +261,7 @@ def test_what_is_not_allocated_in_time_is_freed(node: Node, other: Identity) -> 
         allocate(other)
 
 
-def test_a_later_round_takes_the_place_of_an_earlier_one(node: Node, other: Identity) -> None:
+def test_later_epoch_waits_for_the_earlier_one_to_end(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     allocate(other)
@@ -274,7 +274,7 @@ def test_a_later_round_takes_the_place_of_an_earlier_one(node: Node, other: Iden
     assert busy.value.code == "previous_epoch_ending"
 
 
-def test_an_ended_round_makes_room_and_its_messages_change_nothing(node: Node, other: Identity) -> None:
+def test_ended_epoch_is_replaced_and_its_late_messages_are_refused(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     Deployment.objects.update(desired="stop")
@@ -293,7 +293,7 @@ def test_an_ended_round_makes_room_and_its_messages_change_nothing(node: Node, o
         assert stale.value.code == "stale_epoch"
 
 
-def test_what_ran_elsewhere_before_is_counted_on(node: Node, other: Identity) -> None:
+def test_attempt_count_continues_from_the_previous_provider(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree(), attempts={"one": 4})
     assert dict(Allocation.objects.values_list("name", "attempt")) == {"one": 4, "two": 0}
@@ -310,7 +310,7 @@ def test_a_report_says_that_a_machine_is_lost(node: Node, other: Identity) -> No
     assert due(now).digest != known.digest
 
 
-def test_a_report_says_that_it_ends_from_when_that_is_wanted(node: Node, other: Identity) -> None:
+def test_report_shows_shutting_down_as_soon_as_a_stop_is_requested(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     for desired, status, reported in (
@@ -322,7 +322,7 @@ def test_a_report_says_that_it_ends_from_when_that_is_wanted(node: Node, other: 
         assert due().state.status == reported
 
 
-def test_a_later_report_counts_as_later_by_a_clock_that_was_set_back(node: Node, other: Identity) -> None:
+def test_report_sequence_increases_even_if_the_clock_is_set_back(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     ahead = (time.time_ns() + 3600 * NS) // 1000
@@ -335,7 +335,7 @@ def test_a_later_report_counts_as_later_by_a_clock_that_was_set_back(node: Node,
     assert told == [ahead + 1, ahead + 2]
 
 
-def test_a_report_is_due_until_it_was_heard(node: Node, other: Identity) -> None:
+def test_report_stays_due_until_it_is_acknowledged(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     now = timezone.now()
@@ -356,7 +356,7 @@ def test_a_report_is_due_until_it_was_heard(node: Node, other: Identity) -> None
     assert row.next_at == now + timedelta(seconds=2 * NUMBERS.job_report_s)
 
 
-def test_who_has_asked_how_a_job_is_need_not_be_told(node: Node, other: Identity) -> None:
+def test_status_poll_makes_a_separate_report_unnecessary(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     now = timezone.now()
@@ -375,9 +375,7 @@ def test_who_has_asked_how_a_job_is_need_not_be_told(node: Node, other: Identity
     )
 
 
-def test_under_a_lease_an_orchestrator_that_comes_back_is_found_before_it_is_over(
-    node: Node, other: Identity
-) -> None:
+def test_reports_are_retried_often_while_a_lease_lasts_and_then_back_off(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     now = timezone.now()
@@ -390,7 +388,7 @@ def test_under_a_lease_an_orchestrator_that_comes_back_is_found_before_it_is_ove
     assert Job.objects.get().next_at == over + timedelta(seconds=NUMBERS.job_report_s * 2**9)
 
 
-def test_a_lease_that_is_over_leaves_less_time_to_stop(node: Node, other: Identity) -> None:
+def test_expired_lease_shortens_the_stop_grace_period(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     now = timezone.now()
@@ -412,7 +410,7 @@ def test_a_lease_that_is_over_leaves_less_time_to_stop(node: Node, other: Identi
 
 
 @pytest.mark.parametrize(("lease_s", "lapsed"), [(NUMBERS.job_lease_s, True), (0.0, False)])
-def test_who_ends_a_job_because_its_lease_is_over_says_so(
+def test_report_states_when_the_job_ended_because_its_lease_expired(
     node: Node, other: Identity, lease_s: float, lapsed: bool
 ) -> None:
     bid(node, other, tree())
@@ -424,14 +422,14 @@ def test_who_ends_a_job_because_its_lease_is_over_says_so(
     assert due(now).state.lease_over is lapsed
 
 
-def test_what_counts_as_lost_has_ended_where_it_ran() -> None:
+def test_loss_timeout_exceeds_the_time_a_provider_needs_to_stop_the_job() -> None:
     # A sweep finds the lease's end, and what is stopped takes its grace and a little.
     ends_s = NUMBERS.job_lease_s + NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s
     assert NUMBERS.part_lost_s >= ends_s + 3
     assert NUMBERS.lapse_stop_grace_s < NUMBERS.allocation_stop_grace_s
 
 
-def test_a_lease_is_changed_by_whoever_wants_the_job_still(node: Node, other: Identity) -> None:
+def test_orchestrator_that_still_wants_the_job_can_change_its_lease(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     begun = timezone.now()
@@ -457,7 +455,7 @@ def test_a_lease_is_changed_by_whoever_wants_the_job_still(node: Node, other: Id
 @pytest.mark.parametrize(
     ("lease_s", "silent_s", "ends"), [(30.0, 40, True), (0.0, 40, False), (0.0, 4 * 3600, True)]
 )
-def test_a_job_left_alone_ends_after_its_lease_or_some_hours(
+def test_orphaned_job_ends_after_its_lease_or_the_orphan_timeout(
     node: Node, other: Identity, lease_s: float, silent_s: int, ends: bool
 ) -> None:
     bid(node, other, tree())
@@ -467,7 +465,7 @@ def test_a_job_left_alone_ends_after_its_lease_or_some_hours(
     assert Deployment.objects.get().stopping is ends
 
 
-def test_the_job_of_a_site_that_was_ended_ends_and_is_told_to_nobody(node: Node, other: Identity) -> None:
+def test_job_of_a_removed_site_is_stopped_without_a_report(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     later = timezone.now() + timedelta(seconds=NUMBERS.job_report_s + 1)
@@ -479,7 +477,7 @@ def test_the_job_of_a_site_that_was_ended_ends_and_is_told_to_nobody(node: Node,
     assert deployment.reason == "this site has ended its agreement with orchestrator"
 
 
-def test_a_part_holds_what_belongs_to_its_nodes_alone() -> None:
+def test_ensemble_part_contains_only_its_own_nodes_and_allocations() -> None:
     root = tree(edges=[], metadata={"name": "x"})
     root["allocations"]["far"] = world.allocation("service")
     root["nodes"]["there"] = {"allocations": ["far"], "peer": "12D3KooWpinned"}
@@ -489,7 +487,7 @@ def test_a_part_holds_what_belongs_to_its_nodes_alone() -> None:
     assert parse_ensemble_document(serialize_ensemble(part)).require_ensemble() == part
 
 
-def test_work_of_other_sites_comes_after_the_queue_unless_it_ends_in_time(
+def test_work_of_other_sites_waits_behind_the_queue_unless_it_ends_in_time(
     node: Node, other: Identity
 ) -> None:
     """The machine has 2 cores. One core is in use, and somebody has waited for both for over an hour."""

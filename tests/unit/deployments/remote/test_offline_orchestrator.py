@@ -52,7 +52,7 @@ def test_work_runs_for_seven_days_and_is_then_paused(machine, node, guest):
     assert guest.row("two").status == "pending"
 
 
-def test_limit_of_the_bid_outlasts_a_change_of_the_preference(machine, node, guest):
+def test_offline_limit_of_the_bid_outlasts_a_change_of_the_preference(machine, node, guest):
     Node.objects.update(preferences={"offline_days": 2})
     guest.run("two")
     Node.objects.update(preferences={"offline_days": 0.5})
@@ -62,7 +62,7 @@ def test_limit_of_the_bid_outlasts_a_change_of_the_preference(machine, node, gue
     assert guest.row("two").paused
 
 
-def test_site_of_an_earlier_release_keeps_three_hours(machine, node, guest):
+def test_site_of_an_earlier_release_keeps_the_three_hour_offline_limit(machine, node, guest):
     Peer.objects.update(version="0.4.0")
     guest.run("two")
     stay_on(machine, node, 3 * HOUR + 1)
@@ -95,7 +95,9 @@ def test_lease_ends_during_a_suspend(machine, node, guest):
 
 
 @pytest.mark.parametrize(("share_s", "runs_s"), [(HOUR, HOUR), (0, 120)])
-def test_share_of_the_budget_counts_only_while_its_site_is_offline(machine, node, guest, share_s, runs_s):
+def test_budget_share_is_enforced_only_while_the_guests_site_is_offline(
+    machine, node, guest, share_s, runs_s
+):
     guest.run("two")
     for _ in range(3):
         record_job_confirmation(Job.objects.get(), timezone.now(), budget_s=share_s)

@@ -93,7 +93,7 @@ def list_sent_checkpoints(there, deployment):
     return [wish.get("Checkpoint") for wish in there.jobs[deployment.pk].instances.values()]
 
 
-def test_work_waits_beyond_the_limit_and_says_for_what(machine, here, there):
+def test_work_waits_for_an_offline_machine_and_shows_the_reason(machine, here, there):
     deployment = running(here, there)
     switch_off(machine, there, 30 * DAY)
     name = deployment.allocations.get().node.name
@@ -106,7 +106,9 @@ def test_work_waits_beyond_the_limit_and_says_for_what(machine, here, there):
     assert (again(deployment).shown, deployment.reason, deployment.instances.count()) == ("Running", "", 1)
 
 
-def test_one_notice_names_all_work_and_one_the_return(machine, here, there, django_user_model):
+def test_one_notice_lists_all_offline_work_and_one_announces_the_return(
+    machine, here, there, django_user_model
+):
     here.root.user = django_user_model.objects.create(username="owner")
     here.root.save()
     for name in ("notebook", "training"):
@@ -121,7 +123,7 @@ def test_one_notice_names_all_work_and_one_the_return(machine, here, there, djan
     assert "notebook, training" in offline.text and back.kind == "back_online"
 
 
-def test_goodbye_shows_at_once_and_shortens_no_lease(machine, here, there):
+def test_goodbye_marks_the_machine_offline_at_once_and_shortens_no_lease(machine, here, there):
     waiting, leased = running(here, there), running(here, there, spec={"failure_recovery": "redeploy"})
     record_goodbye(there.other.did, timezone.now())
     reports(there, waiting)  # it was under way
@@ -129,7 +131,7 @@ def test_goodbye_shows_at_once_and_shortens_no_lease(machine, here, there):
     assert again(waiting).waits_for_machine and leased.allocations.get().status == "running"
 
 
-def test_given_up_work_is_remembered_for_its_stored_limit(machine, here, there):
+def test_given_up_work_is_not_purged_until_its_offline_limit_passes(machine, here, there):
     deployment = running(here, there)
     switch_off(machine, there, 600)
     request_deployment_stop(deployment, "given up")
@@ -169,7 +171,7 @@ def test_silent_hours_count_only_once_the_provider_reports_them(machine, here, t
     assert so_far(given=False)[0] == 8 * HOUR
 
 
-def test_paid_work_shares_the_rest_of_the_budget(machine, here, there):
+def test_paid_jobs_share_the_remaining_budget(machine, here, there):
     for there.price in ("1", "3", ""):
         running(here, there)
     set_budget(here.root, Money.parse({"amount": "12", "currency": "EUR"}))
@@ -222,7 +224,7 @@ def test_task_can_opt_out_of_its_results(here, there):
     assert "fresh_results" not in str(there.committed)
 
 
-def test_evictions_use_up_no_placement_of_a_launch(here, there):
+def test_evictions_do_not_count_against_the_placement_limit_of_a_launch(here, there):
     there.states = {"one": "pending"}
     deployment = submitted(here)
     for _ in range(5):

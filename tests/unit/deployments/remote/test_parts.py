@@ -44,7 +44,7 @@ from workers.tasks import sites
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
-def test_it_is_placed_committed_allocated_and_followed(here: House, there: Provider) -> None:
+def test_remote_deployment_is_placed_committed_allocated_and_tracked(here: House, there: Provider) -> None:
     deployment = submitted(here)
     assert again(deployment).status == states.PREPARING
     bids_in(deployment)
@@ -66,7 +66,7 @@ def test_it_is_placed_committed_allocated_and_followed(here: House, there: Provi
     assert Node.objects.count() == 1 and Node.known.count() == 2
 
 
-def test_a_provider_may_report_before_its_answer_to_the_commit_has_come(here: House, there: Provider) -> None:
+def test_provider_may_report_before_its_commit_response_arrives(here: House, there: Provider) -> None:
     said: list[tuple[bool, str]] = []
 
     def early(envelope: Envelope) -> Any:
@@ -86,7 +86,7 @@ def test_a_provider_may_report_before_its_answer_to_the_commit_has_come(here: Ho
     assert again(deployment).status == states.RUNNING
 
 
-def test_who_refuses_to_commit_keeps_no_right_to_the_ensemble(here: House, there: Provider) -> None:
+def test_site_that_refuses_a_commit_loses_access_to_the_ensemble(here: House, there: Provider) -> None:
     there.refuses["commit"] = Refusal("not_enough", "no room", status=409)
     deployment = submitted(here)
     bids_in(deployment)
@@ -108,7 +108,7 @@ def test_who_refuses_to_commit_keeps_no_right_to_the_ensemble(here: House, there
         (lambda bids: ["x"], "cannot be used"),
     ],
 )
-def test_what_is_no_bid_of_its_site_is_not_used_and_that_is_said(
+def test_invalid_bid_is_ignored_and_the_reason_recorded(
     here: House, there: Provider, spoil: Any, why: str
 ) -> None:
     there.spoil = spoil
@@ -120,7 +120,7 @@ def test_what_is_no_bid_of_its_site_is_not_used_and_that_is_said(
     assert not Bid.objects.filter(verdict=Bid.Verdict.WON).exists()
 
 
-def test_a_refusal_there_is_a_reason_here(here: House, there: Provider) -> None:
+def test_remote_refusal_becomes_a_reason_of_the_deployment(here: House, there: Provider) -> None:
     there.spoil = lambda bids: [
         sign_refusal(
             there.other.key,
@@ -140,14 +140,14 @@ def test_a_refusal_there_is_a_reason_here(here: House, there: Provider) -> None:
     ).items()
 
 
-def test_a_site_that_cannot_be_reached_is_named(here: House, there: Provider) -> None:
+def test_unreachable_site_is_named_in_the_reasons(here: House, there: Provider) -> None:
     there.other.failures = [Unreachable("connect", "nobody listens")] * 10
     deployment = submitted(here)
     bids_in(deployment)
     assert any("nobody listens" in line["message"] for line in again(deployment).reasons)
 
 
-def test_a_site_that_is_away_keeps_no_round_and_nobody_else_waiting(
+def test_unreachable_site_does_not_delay_the_bidding_round(
     here: House, there: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     allowed_s: list[float] = []
@@ -166,7 +166,7 @@ def test_a_site_that_is_away_keeps_no_round_and_nobody_else_waiting(
     assert allowed_s[0] <= NUMBERS.bid_unreachable_s
 
 
-def test_bids_that_come_late_or_twice_do_no_harm(here: House, there: Provider) -> None:
+def test_late_and_duplicate_bids_are_ignored(here: House, there: Provider) -> None:
     deployment = submitted(here)
     request = BidRequest.objects.get()
     document = {"Bids": there.bids(request.request)}
@@ -182,7 +182,7 @@ def test_bids_that_come_late_or_twice_do_no_harm(here: House, there: Provider) -
     assert Bid.objects.filter(node__site=did).count() == 1
 
 
-def test_who_refuses_a_commit_is_not_asked_again(here: House, there: Provider) -> None:
+def test_site_that_refuses_a_commit_is_not_asked_again(here: House, there: Provider) -> None:
     there.refuses["commit"] = Refusal("shortage", "somebody was quicker", status=409)
     deployment = submitted(here)
     bids_in(deployment)
@@ -195,7 +195,7 @@ def test_who_refuses_a_commit_is_not_asked_again(here: House, there: Provider) -
     assert not Allocation.objects.exists()
 
 
-def test_a_commit_that_reaches_nobody_is_given_up_and_taken_back_later(here: House, there: Provider) -> None:
+def test_undeliverable_commit_is_given_up_and_reverted_later(here: House, there: Provider) -> None:
     deployment = submitted(here)
     bids_in(deployment)
     there.other.failures = [Unreachable("connect", "nobody listens")] * (NUMBERS.part_commit_tries_max * 3)
@@ -209,7 +209,7 @@ def test_a_commit_that_reaches_nobody_is_given_up_and_taken_back_later(here: Hou
     assert there.told[-1] == "revert"
 
 
-def test_who_is_asked_how_it_is_may_report_again_after_a_long_cut(here: House, there: Provider) -> None:
+def test_status_poll_renews_the_right_to_report_after_a_long_outage(here: House, there: Provider) -> None:
     deployment = running(here, there)
     path = f"{build_ensemble_path(deployment.pk)}/report"
     Token.objects.update(expires_at=timezone.now())
@@ -220,7 +220,7 @@ def test_who_is_asked_how_it_is_may_report_again_after_a_long_cut(here: House, t
     assert authorize(ensure_peer_identity(there.other.did), path).allowed
 
 
-def test_reports_are_taken_in_their_order_and_of_their_round_alone(here: House, there: Provider) -> None:
+def test_reports_apply_in_sequence_order_and_only_for_their_epoch(here: House, there: Provider) -> None:
     deployment = running(here, there)
     old = there.report(deployment.pk, 1)
     there.states = {"one": "failed"}
@@ -239,7 +239,7 @@ def test_reports_are_taken_in_their_order_and_of_their_round_alone(here: House, 
     assert again(deployment).status == states.FAILED
 
 
-def test_what_comes_in_a_report_never_breaks_a_row(here: House, there: Provider) -> None:
+def test_malformed_report_values_do_not_corrupt_an_allocation(here: House, there: Provider) -> None:
     deployment = running(here, there)
     for number, odd in enumerate(
         (
@@ -257,7 +257,7 @@ def test_what_comes_in_a_report_never_breaks_a_row(here: House, there: Provider)
         assert row.status == "running"
 
 
-def test_a_shutdown_is_told_and_ends_with_the_answer(here: House, there: Provider) -> None:
+def test_shutdown_is_sent_to_the_provider_and_completes_on_its_answer(here: House, there: Provider) -> None:
     deployment = running(here, there)
     Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
@@ -271,7 +271,7 @@ def test_a_shutdown_is_told_and_ends_with_the_answer(here: House, there: Provide
     assert Allocation.objects.get().status == "terminated"
 
 
-def test_the_manifest_says_what_the_provider_reports(here: House, there: Provider) -> None:
+def test_manifest_shows_the_values_reported_by_the_provider(here: House, there: Provider) -> None:
     deployment = running(here, there)
     report = there.report(deployment.pk, 1)
     report["Allocations"][0] |= {"priv_addr": "172.20.0.7"}
@@ -306,7 +306,9 @@ def test_manifest_replaces_a_loopback_host_by_that_of_the_providers_url(here: Ho
 
 
 @pytest.mark.parametrize("odd", [{}, "x", {"Ports": {}}, {"Ports": {"one": ["x"]}}, {"Ports": {"one": [{}]}}])
-def test_a_commit_that_is_answered_with_nonsense_is_refused(here: House, there: Provider, odd: Any) -> None:
+def test_commit_with_an_unusable_response_fails_the_deployment(
+    here: House, there: Provider, odd: Any
+) -> None:
     """Here and now: whoever goes on with it later could not."""
     there.odd["commit"] = odd
     one = world.allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
@@ -319,7 +321,7 @@ def test_a_commit_that_is_answered_with_nonsense_is_refused(here: House, there: 
 
 
 @pytest.mark.parametrize("odd", [None, "x", {"Status": "ShuttingDown"}])
-def test_a_shutdown_does_not_wait_for_ever_for_a_site_that_does_not_end(
+def test_shutdown_times_out_on_a_site_that_never_finishes_stopping(
     here: House, there: Provider, odd: Any
 ) -> None:
     deployment = running(here, there)
@@ -337,7 +339,7 @@ def test_a_shutdown_does_not_wait_for_ever_for_a_site_that_does_not_end(
     assert Part.objects.get().state == Part.State.REVERTING
 
 
-def test_who_is_stopping_is_asked_again_after_a_pause_or_once_it_says_that_it_is_done(
+def test_stopping_site_is_asked_again_after_a_delay_or_when_it_reports_done(
     here: House, there: Provider
 ) -> None:
     deployment = running(here, there)
@@ -353,7 +355,7 @@ def test_who_is_stopping_is_asked_again_after_a_pause_or_once_it_says_that_it_is
     assert (again(deployment).status, Part.objects.get().state) == (states.COMPLETED, Part.State.ENDED)
 
 
-def test_a_shutdown_does_not_wait_for_ever_for_a_site_that_is_away(here: House, there: Provider) -> None:
+def test_shutdown_times_out_on_an_unreachable_site(here: House, there: Provider) -> None:
     deployment = running(here, there)
     Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
@@ -370,7 +372,7 @@ def test_a_shutdown_does_not_wait_for_ever_for_a_site_that_is_away(here: House, 
     assert Part.objects.get().state == Part.State.ENDED
 
 
-def test_what_ended_before_it_was_started_has_not_completed(here: House, there: Provider) -> None:
+def test_job_that_ended_before_it_started_does_not_count_as_completed(here: House, there: Provider) -> None:
     deployment = submitted(here)
     there.status, there.states = "Failed", {"one": "terminated"}
     for number in range(1, NUMBERS.rounds_ended_there_max + 1):
@@ -382,7 +384,7 @@ def test_what_ended_before_it_was_started_has_not_completed(here: House, there: 
     assert deployment.allocations.get().reason == "stopped_there"
 
 
-def test_what_a_provider_stops_unasked_has_failed(here: House, there: Provider) -> None:
+def test_instance_stopped_by_the_provider_on_its_own_has_failed(here: House, there: Provider) -> None:
     deployment = running(here, there)
     there.states, there.status = {"one": "terminated"}, "Failed"
     report = there.report(deployment.pk, 1, Reason="its owner wanted the machine")
@@ -393,7 +395,7 @@ def test_what_a_provider_stops_unasked_has_failed(here: House, there: Provider) 
     assert again(deployment).status == states.FAILED
 
 
-def test_nobody_says_stopped_of_what_a_site_may_still_run(here: House, there: Provider) -> None:
+def test_stop_is_unconfirmed_while_a_site_may_still_run_the_instance(here: House, there: Provider) -> None:
     deployment = running(here, there)
     Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)

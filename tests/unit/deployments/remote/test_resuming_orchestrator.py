@@ -190,7 +190,7 @@ def test_start_follows_an_attempt_that_the_lender_began_before_it_heard_of_the_s
         ("failed", "max_runtime", False, False),
     ],
 )
-def test_start_continues_unless_the_job_finished_or_its_program_failed(
+def test_start_resumes_from_results_unless_the_job_finished_or_its_program_failed(
     here, there, status, cause, resume, continues
 ):
     deployment = run_job(here, there)

@@ -126,7 +126,7 @@ def test_job_is_given_back_when_its_machine_is_offboarded(node, guest):
 
 
 @pytest.mark.parametrize(("continues", "saved_attempt"), [(True, 1), (False, None)])
-def test_job_site_decides_whether_a_start_continues(guest, continues, saved_attempt):
+def test_site_of_the_job_decides_whether_a_start_resumes_from_results(guest, continues, saved_attempt):
     run_job(guest)
     guest.wish("stop", "main").send()
     end_attempt(guest)
@@ -137,7 +137,7 @@ def test_job_site_decides_whether_a_start_continues(guest, continues, saved_atte
 
 
 @pytest.mark.parametrize(("continues", "saved_attempt"), [(True, 1), (False, None)])
-def test_successor_ignores_results_of_an_earlier_visit_unless_it_continues(guest, continues, saved_attempt):
+def test_successor_ignores_results_of_an_earlier_placement_unless_it_resumes(guest, continues, saved_attempt):
     run_job(guest)
     guest.wishes.clear()
     guest.send()

@@ -83,7 +83,7 @@ def test_an_instance_on_another_ensemble_node_is_found_before_it_serves(node: No
 
 @pytest.mark.parametrize(("more", "gap"), [({"cores": 2}, NO_CAPACITY), ({"ports": [0]}, PORT)])
 @pytest.mark.parametrize("preferences", [{}, {"lock_bids": 60}])
-def test_the_report_says_what_is_in_the_way_and_the_start_waits_for_its_end(
+def test_report_lists_blocking_instances_and_the_start_waits_for_their_end(
     node: Node, other: Identity, more: dict[str, Any], gap: str, preferences: dict[str, int]
 ) -> None:
     Node.objects.update(preferences=preferences)
@@ -97,7 +97,9 @@ def test_the_report_says_what_is_in_the_way_and_the_start_waits_for_its_end(
     assert (site.job.status, site.row("web", 2).status) == (states.RUNNING, "running")
 
 
-def test_nothing_runs_in_the_room_of_an_instance_that_is_not_retired(node: Node, other: Identity) -> None:
+def test_successor_cannot_use_the_capacity_of_an_instance_that_is_not_retired(
+    node: Node, other: Identity
+) -> None:
     site = running(node, other, web=service(1, cores=2))
     standing_by(site, "web~1", web=service(2, cores=2))
     with pytest.raises(Refusal, match="still holds the capacity"):
@@ -106,7 +108,7 @@ def test_nothing_runs_in_the_room_of_an_instance_that_is_not_retired(node: Node,
     assert site.row("web", 2).desired == "standby"
 
 
-def test_a_site_cannot_call_the_instances_of_another_outdated(node: Node, other: Identity) -> None:
+def test_site_cannot_mark_instances_of_another_site_as_outdated(node: Node, other: Identity) -> None:
     running(node, other, web=service(cores=2))
     asked = RequestedEnsemble.from_ensemble(world.parse_or_refuse(tree(web=service(cores=2)))[0]).document(
         ID, 2
@@ -138,9 +140,7 @@ def test_outdated_instances_that_are_never_retired_use_up_the_quota(node: Node, 
     assert Allocation.objects.count() == 2
 
 
-def test_a_smaller_version_is_taken_although_the_quota_has_shrunk_below_the_former(
-    node: Node, other: Identity
-) -> None:
+def test_smaller_version_is_accepted_after_the_quota_was_lowered(node: Node, other: Identity) -> None:
     site = running(node, other, web=service(cores=1))
     set_quota(other, {"cpu_centicores": 50})
     standing_by(site, "web~1", web=service(cores=0.5))

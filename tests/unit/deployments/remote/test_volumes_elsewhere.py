@@ -65,7 +65,7 @@ def stored(here: House, there: Provider) -> str:
 
 
 @given(st.from_regex(VOLUME_NAME, fullmatch=True), st.from_regex(VOLUME_NAME, fullmatch=True))
-def test_names_with_a_key_are_valid_and_stay_apart(one: str, other: str) -> None:
+def test_volume_names_with_a_person_key_are_valid_and_distinct(one: str, other: str) -> None:
     key = derive_person_key("did:key:ann", "did:key:site")
     assert VOLUME_NAME.fullmatch(append_person_key(one.ljust(128, "x"), key))
     assert split_person_key(append_person_key(one, key))[1] == key
@@ -73,14 +73,16 @@ def test_names_with_a_key_are_valid_and_stay_apart(one: str, other: str) -> None
 
 
 @across
-def test_an_earlier_release_gets_the_key_in_the_name_alone(here: House, there: Provider, stored: str) -> None:
+def test_earlier_release_gets_the_person_key_only_in_the_volume_name(
+    here: House, there: Provider, stored: str
+) -> None:
     Peer.objects.update(version="0.2.0")
     running(here, there, **mounting())
     assert sent(there) == stored and not {"Person", "Volumes"} & there.committed.keys()
 
 
 @across
-def test_a_path_into_the_folder_of_the_site_leads_to_ones_own(
+def test_path_into_the_site_folder_resolves_to_the_users_own_volume(
     here: House, there: Provider, stored: str
 ) -> None:
     running(
@@ -91,7 +93,7 @@ def test_a_path_into_the_folder_of_the_site_leads_to_ones_own(
 
 @across
 @pytest.mark.parametrize("in_folder", [False, True])
-def test_the_stored_name_of_another_person_leads_to_ones_own(
+def test_stored_volume_name_of_another_person_resolves_to_the_users_own(
     here: House, there: Provider, stored: str, in_folder: bool
 ) -> None:
     theirs = append_person_key("data", derive_person_key(here.person.did, there.other.did))
@@ -126,14 +128,16 @@ def test_the_next_commit_names_the_volume_that_must_exist(here: House, there: Pr
 
 
 @across
-def test_a_volume_in_use_there_is_not_deleted(here: House, there: Provider, stored: str) -> None:
+def test_remote_volume_in_use_is_not_deleted(here: House, there: Provider, stored: str) -> None:
     running(here, there, **mounting())
     with pytest.raises(Refusal, match="is mounted by"):
         delete_volume(Volume.objects.get())
 
 
 @across
-def test_a_silent_provider_holds_what_has_its_volume_there(here: House, there: Provider, stored: str) -> None:
+def test_work_with_a_volume_on_a_silent_provider_is_not_placed_elsewhere(
+    here: House, there: Provider, stored: str
+) -> None:
     running(here, there, **mounting())
     take_work(here)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
@@ -148,7 +152,9 @@ def test_a_silent_provider_holds_what_has_its_volume_there(here: House, there: P
 
 
 @across
-def test_redeploy_leaves_a_lost_provider_and_says_so(here: House, there: Provider, stored: str) -> None:
+def test_redeploy_leaves_a_lost_provider_and_reports_the_volume_left_behind(
+    here: House, there: Provider, stored: str
+) -> None:
     deployment = running(here, there, **mounting(), spec={"failure_recovery": "redeploy"})
     take_work(here)
     silent_for(timedelta(seconds=NUMBERS.part_lost_s + 1))
@@ -161,7 +167,7 @@ def _of_another(here: House, like: Deployment) -> Deployment:
 
 
 @across
-def test_an_earlier_volume_belongs_to_the_only_person_who_ran_there(
+def test_legacy_volume_belongs_to_the_only_person_who_ran_work_there(
     here: House, there: Provider, stored: str
 ) -> None:
     running(here, there)
@@ -174,7 +180,7 @@ def test_an_earlier_volume_belongs_to_the_only_person_who_ran_there(
 
 
 @across
-def test_the_list_of_a_provider_brings_back_what_a_backup_lacks(
+def test_providers_volume_list_restores_rows_missing_from_a_backup(
     here: House, there: Provider, stored: str
 ) -> None:
     theirs = running(here, there, **mounting("other"))
@@ -188,7 +194,7 @@ def test_the_list_of_a_provider_brings_back_what_a_backup_lacks(
 
 
 @across
-def test_a_list_from_before_the_start_makes_nothing_missing(
+def test_volume_list_from_before_the_start_marks_no_volume_missing(
     here: House, there: Provider, stored: str
 ) -> None:
     asked_at = timezone.now()
@@ -198,7 +204,9 @@ def test_a_list_from_before_the_start_makes_nothing_missing(
 
 
 @across
-def test_an_assigned_volume_keeps_its_name_there(here: House, there: Provider, stored: str) -> None:
+def test_assigned_remote_volume_keeps_its_name_at_the_provider(
+    here: House, there: Provider, stored: str
+) -> None:
     node = running(here, there, **mounting()).allocations.get().node
     with pytest.raises(Refusal, match="has another volume called data"):
         assign_remote_volume(node, "data", here.root, "data")

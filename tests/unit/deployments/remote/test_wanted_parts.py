@@ -55,7 +55,7 @@ def silent_for(seconds: float) -> None:
         deployment_advance(key)
 
 
-def test_an_instance_holds_room_and_starts_only_when_it_is_to_run(site: Orchestrator) -> None:
+def test_instance_reserves_capacity_and_starts_only_when_desired_to_run(site: Orchestrator) -> None:
     site.hold("one")
     assert (site.job.status, site.row("one").execution_id, Reservation.objects.count()) == (
         states.COMMITTING,
@@ -93,7 +93,7 @@ def test_a_part_that_skips_generations_leads_to_the_same_job(site: Orchestrator)
     assert site.row("two").execution_id
 
 
-def test_a_job_that_has_ended_without_a_stop_sleeps_when_its_deployment_does(site: Orchestrator) -> None:
+def test_job_that_ended_by_itself_sleeps_when_its_deployment_does(site: Orchestrator) -> None:
     site.run("one")
     site.stop("one")
     Deployment.objects.update(desired="run")  # as after a wake that this site has refused
@@ -142,7 +142,7 @@ def test_a_stopped_instance_starts_again_as_its_next_attempt(
     assert Allocation.objects.count() == Reservation.objects.count() == len(names)
 
 
-def test_a_start_takes_back_a_stop_that_is_not_over(site: Orchestrator) -> None:
+def test_start_cancels_an_unfinished_stop(site: Orchestrator) -> None:
     site.run("one", "two")
     site.wish("stop", "one").send()
     site.start("one")
@@ -151,7 +151,7 @@ def test_a_start_takes_back_a_stop_that_is_not_over(site: Orchestrator) -> None:
 
 
 @pytest.mark.parametrize("name", ["one", "two"], ids=["it has stopped", "it is stopping"])
-def test_a_job_that_is_ending_asks_for_the_start_again_later(site: Orchestrator, name: str) -> None:
+def test_job_that_is_ending_refuses_a_start_as_temporary(site: Orchestrator, name: str) -> None:
     site.run("one", "two")
     site.wish("stop", "one", "two").send()
     world.ended(site.row("one"), "stopped", None)
@@ -168,7 +168,7 @@ def test_only_leased_instances_end_with_the_lease(site: Orchestrator) -> None:
     assert (site.row("one").stopping, runs(site.row("two", 2)), site.job.stopping) == (True, True, False)
 
 
-def test_what_was_given_back_stays_ended_whatever_a_later_part_says(site: Orchestrator) -> None:
+def test_instance_that_was_given_back_is_not_restarted_by_a_later_part(site: Orchestrator) -> None:
     site.run("one", leased=True)
     site.run("two", number=2)
     silent_for(21)
@@ -198,7 +198,7 @@ def second(site: Orchestrator) -> Node:
     return made
 
 
-def test_a_lost_node_takes_only_its_own_instances_from_the_job(site: Orchestrator, second: Node) -> None:
+def test_lost_node_fails_only_its_own_instances_of_the_job(site: Orchestrator, second: Node) -> None:
     Node.objects.filter(pk=second.pk).update(lost_at=timezone.now() - timedelta(hours=1))
     deployment_advance(ID)
     one = site.report()["one", 2]
@@ -206,7 +206,7 @@ def test_a_lost_node_takes_only_its_own_instances_from_the_job(site: Orchestrato
     assert (runs(site.row("two")), site.job.stopping) == (True, False)
 
 
-def test_the_end_of_guest_hours_takes_only_that_node_from_the_job(site: Orchestrator, second: Node) -> None:
+def test_end_of_guest_hours_stops_only_the_instances_on_that_node(site: Orchestrator, second: Node) -> None:
     today = timezone.now()
     later = {"from": f"{today + timedelta(hours=2):%H:%M}", "to": f"{today + timedelta(hours=3):%H:%M}"}
     Node.objects.filter(pk=second.pk).update(
@@ -250,7 +250,7 @@ def test_a_later_instance_starts_after_the_end_of_the_one_that_it_replaces(site:
     assert list(site.report()) == [("one", 2)]
 
 
-def test_an_instance_that_has_moved_here_is_reached_by_its_round(site: Orchestrator) -> None:
+def test_instance_that_moved_here_is_addressed_by_its_round(site: Orchestrator) -> None:
     site.run("one")
     site.run("two", number=2)
     assert jobs.get_job_instance(site.site, ID, 1, "m.two~2") == site.row("two", 2)
@@ -277,7 +277,7 @@ def test_messages_reach_the_instance_whose_round_they_name(site: Orchestrator) -
         assert [one["ram_used_bytes"] for one in usage.samples] == used
 
 
-def test_a_whole_job_goes_on_untouched_when_its_orchestrator_is_upgraded(site: Orchestrator) -> None:
+def test_legacy_job_keeps_running_when_its_orchestrator_is_upgraded(site: Orchestrator) -> None:
     site.bid(1, "one", "two")
     commit(site.site, site.node, site.tree)
     allocate(site.site, lease_s=20)
@@ -299,14 +299,14 @@ def test_a_whole_job_goes_on_untouched_when_its_orchestrator_is_upgraded(site: O
     assert (site.row("one").stopping, runs(site.row("two"))) == (True, True)
 
 
-def test_a_whole_commit_is_started_by_a_part_after_an_upgrade(site: Orchestrator) -> None:
+def test_legacy_commit_is_started_by_a_part_request_after_an_upgrade(site: Orchestrator) -> None:
     site.bid(1, "one", "two")
     commit(site.site, site.node, site.tree)
     site.wish("run", "one", "two").send()
     assert Allocation.objects.exclude(execution_id="").count() == Reservation.objects.count() == 2
 
 
-def test_a_restored_provider_starts_nothing_that_it_does_not_know(site: Orchestrator) -> None:
+def test_restored_provider_does_not_start_instances_it_has_no_record_of(site: Orchestrator) -> None:
     """Its backup has `one`, which has moved since, and lacks `two`."""
     site.run("one")
     site.wishes, site.generation = {}, 9
@@ -314,13 +314,13 @@ def test_a_restored_provider_starts_nothing_that_it_does_not_know(site: Orchestr
     assert (list(site.report()), site.row("one").stopping) == ([("one", 1)], True)
 
 
-def test_a_part_for_a_job_that_is_not_here_is_refused(site: Orchestrator) -> None:
+def test_part_request_for_an_unknown_job_is_refused(site: Orchestrator) -> None:
     with pytest.raises(Refusal) as refused:
         site.wish("run", "one").send()
     assert (refused.value.code, Deployment.objects.count()) == ("not_found", 0)
 
 
-def test_a_late_answer_to_a_report_does_not_end_what_is_wanted_again(site: Orchestrator) -> None:
+def test_late_report_response_does_not_stop_a_job_that_was_restarted(site: Orchestrator) -> None:
     site.run("one")
     report = find_due_job_report(ID, timezone.now()) or pytest.fail("a report is due")
     site.send()
@@ -331,7 +331,7 @@ def test_a_late_answer_to_a_report_does_not_end_what_is_wanted_again(site: Orche
     assert site.job.stopping
 
 
-def test_a_kept_container_goes_when_its_instance_is_left_out(site: Orchestrator) -> None:
+def test_kept_container_is_removed_when_its_instance_is_omitted(site: Orchestrator) -> None:
     Peer.objects.create(did=site.site.did, version="0.3.0")
     execution = {"type": "docker", "image": "web:1", "keep_container": True}
     site.tree["allocations"]["one"] |= {"executor": "docker", "execution": execution}
@@ -343,7 +343,7 @@ def test_a_kept_container_goes_when_its_instance_is_left_out(site: Orchestrator)
     assert (list_kept_containers().count(), site.job.status) == (0, states.COMPLETED)
 
 
-def test_a_job_that_is_being_deleted_is_not_there_to_start_again(site: Orchestrator) -> None:
+def test_starting_a_job_that_is_being_deleted_returns_not_found(site: Orchestrator) -> None:
     site.run("one")
     site.stop("one")
     removal.delete_ended_deployments([ID], actor="")

@@ -105,7 +105,7 @@ def command_in(reasons):
     return reasons[0].hint.partition("./dms machines allow ")[2].split()
 
 
-def test_one_command_allows_all_that_a_mount_needs():
+def test_suggested_command_grants_all_allowances_that_a_mount_needs():
     reasons = list_execution_violations({"mounts": [{"Source": "unix:///run/docker.sock"}]}, [], (), path="a")
     assert {"docker_socket", "host_paths"} <= set(command_in(reasons))
 
@@ -120,7 +120,7 @@ def test_one_allowance_enables_nothing_else(case: tuple[str, Any, str], other: s
 
 
 @pytest.mark.parametrize("source", SOCKETS)
-def test_every_way_to_the_engines_socket_needs_its_own_allowance(source: str) -> None:
+def test_every_path_to_the_engine_socket_needs_the_socket_allowance(source: str) -> None:
     volume = {"type": "local", "src": source, "mount_destination": "/x"}
     reasons = list_execution_violations({}, [volume], {"host_paths"}, path="a")
     assert [reason.check for reason in reasons] == ["confinement.docker_socket"]
@@ -128,7 +128,7 @@ def test_every_way_to_the_engines_socket_needs_its_own_allowance(source: str) ->
 
 
 @given(st.lists(st.sampled_from(["..", ".", "", "x", "run", "var", "docker.sock"]), max_size=8))
-def test_a_path_whose_plain_form_is_the_socket_never_passes(parts: list[str]) -> None:
+def test_path_that_normalizes_to_the_engine_socket_is_always_detected(parts: list[str]) -> None:
     path = "/" + "/".join(parts)
     assert classify_host_path(path) == "outside"
     if posixpath.normpath("/" + path.lstrip("/")) in {
@@ -182,7 +182,7 @@ def test_harmless_executions_pass(params: dict[str, Any], name: str) -> None:
     assert list_ensemble_violations({"version": "V1", "allocations": {"web": allocation}}, ()) == ()
 
 
-def test_an_ensemble_is_walked_whole() -> None:
+def test_violations_are_found_in_every_allocation_of_an_ensemble() -> None:
     document = {
         "V1": {
             "allocations": {
@@ -201,7 +201,7 @@ def test_an_ensemble_is_walked_whole() -> None:
     ]
 
 
-def test_the_owners_folder_is_no_host_path() -> None:
+def test_owners_folder_does_not_count_as_a_host_path() -> None:
     inside = {"src": "/srv/dms/volumes/me/data"}
     sly = {"src": "/srv/dms/volumes/me/../you/data"}
     folder = "/srv/dms/volumes/me"
@@ -223,7 +223,7 @@ def test_nesting_too_deep_is_refused() -> None:
         lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
     )
 )
-def test_any_document_is_answered(value: Any) -> None:
+def test_arbitrary_document_never_crashes_the_confinement_check(value: Any) -> None:
     list_execution_violations(
         {"volumes": value, "x": value, "network_mode": value}, [{"src": value}], (), path="a"
     )

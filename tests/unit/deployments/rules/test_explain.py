@@ -25,14 +25,14 @@ CPU = {
 }
 
 
-def test_a_line_has_every_member() -> None:
+def test_reason_line_has_every_field() -> None:
     made = build_reason_line(Reason("cpu", "too few", needed="2", available="1"), subject="here", peer="box")
     assert tuple(made) == REASON_FIELDS
     assert (made["subject"], made["peer"], made["path"]) == ("here", "box", "")
     assert build_reason_line(Reason("x", "y", path="nodes.a"))["subject"] == "nodes.a"
 
 
-def test_numbers_are_said_once() -> None:
+def test_reason_text_states_its_amounts_only_once() -> None:
     assert describe_reason(CPU) == CPU["message"]
     assert (
         describe_reason({"message": "too few", "needed": "2", "available": "1"})
@@ -44,7 +44,7 @@ def test_numbers_are_said_once() -> None:
     ).startswith("no new")
 
 
-def test_not_placed_says_how_much_more_there_is_to_say() -> None:
+def test_placement_failure_mentions_the_number_of_further_reasons() -> None:
     assert describe_placement_failure(("a",), []) == "not placed: no node answered for a"
     assert describe_placement_failure(("a", "b"), [CPU]) == f"not placed: a, b: {CPU['message']}"
     assert describe_placement_failure(("a",), [CPU, CPU, CPU]).endswith("(and 2 more reasons)")
@@ -68,7 +68,7 @@ def test_placement_failure_names_the_decisive_reason(refusals, first) -> None:
         assert describe_placement_failure(("a",), ordered).startswith(f"not placed: a: {first} (")
 
 
-def test_a_deadline_names_what_was_waited_for() -> None:
+def test_missed_deadline_names_the_awaited_allocations() -> None:
     waited = [{"subject": f"n.{name}", "peer": "box", "available": "image 62 %"} for name in "abcd"]
     assert describe_missed_deadline("Provisioning", waited) == (
         "the deadline passed while Provisioning: waited for "
@@ -88,7 +88,7 @@ def test_every_cause_has_its_hint(cause: str) -> None:
     assert "{" not in made["hint"]
 
 
-def test_a_limit_is_named_with_its_size() -> None:
+def test_limit_failure_states_the_size_of_the_limit() -> None:
     needs = ResourceSpec(ram_bytes=64 << 20)
     made = build_failure_reason(
         subject="here.one", peer="box", deployment="d", cause="oom_killed", resources=needs

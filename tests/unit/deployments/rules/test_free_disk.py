@@ -36,7 +36,7 @@ def test_job_furthest_over_its_reservation_ends_first() -> None:
     assert choose(89) == choose(0) == [large, small]
 
 
-def test_job_that_ends_for_one_pool_relieves_the_others() -> None:
+def test_stopping_a_job_for_one_pool_also_relieves_the_others() -> None:
     first, second = DiskUse("first", 10, 30, True), DiskUse("second", 10, 60, True)
     quota, offer = DiskPool("quota", -15, {"first"}), DiskPool("offer", -5, {"first", "second"})
     assert choose_jobs_to_stop([first, second], [offer, quota]) == {first: quota}

@@ -42,7 +42,7 @@ def test_a_limit_lies_between_the_reservation_and_the_offer(details: dict, most:
         ({"a": 2, "b": 2}, 3, []),
     ],
 )
-def test_the_one_furthest_over_its_reservation_ends(used: dict, offered: int, ends: list[str]) -> None:
+def test_workload_furthest_over_its_reservation_is_stopped(used: dict, offered: int, ends: list[str]) -> None:
     assert choose_overusers_to_stop(used, {"a": 2, "b": 3}, offered) == ends
 
 

@@ -30,14 +30,14 @@ def task(runtime: str = "", **more: Any) -> dict[str, Any]:
         ({"a": task("2m", failure_recovery="one_for_one")}, {}, None),
     ],
 )
-def test_an_ensemble_has_ended_after(
+def test_maximum_duration_is_computed_from_the_max_runtimes(
     allocations: dict[str, Any], root: dict[str, Any], seconds: float | None
 ) -> None:
     ensemble, _ = world.parse_or_refuse(world.ensemble(allocations, **root))
     assert compute_max_duration_s(ensemble) == seconds
 
 
-def test_a_supervisor_may_start_anything_again() -> None:
+def test_supervised_allocations_have_no_computed_runtime_limit() -> None:
     groups = {"supervisor": {"strategy": "OneForOne", "allocations": ["a"]}}
     ensemble, _ = world.parse_or_refuse(world.ensemble({"a": task("2m")}, **groups))
     assert compute_runtime_limits(ensemble) == {}

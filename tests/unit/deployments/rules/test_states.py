@@ -10,12 +10,12 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 
 
-def test_the_table_knows_every_stored_status() -> None:
+def test_transition_table_covers_every_status() -> None:
     assert set(states.TRANSITIONS) == set(Deployment.Status)
     assert set(states.ALLOCATION_TRANSITIONS) == set(Allocation.Status)
 
 
-def test_each_arrow_of_the_design_page_is_in_the_table() -> None:
+def test_each_transition_in_the_design_page_is_in_the_table() -> None:
     picture = (settings.BASE_DIR / "docs/pictures/status.svg").read_text()
     drawn = re.findall(r"<title>(\w+)&#45;&gt;(\w+)</title>", picture)
     assert {name for arrow in drawn for name in arrow} == set(states.TRANSITIONS)

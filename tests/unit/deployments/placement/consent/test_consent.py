@@ -75,7 +75,9 @@ def question(there: Provider) -> list[dict[str, Any]]:
     return [{"site": there.other.did, "name": name, "machines": [name], "price": "0.30 EUR an hour"}]
 
 
-def test_a_page_asks_once_when_only_another_owner_fits(here: House, there: Provider) -> None:
+def test_dashboard_asks_for_consent_once_when_only_another_owners_machine_fits(
+    here: House, there: Provider
+) -> None:
     assert ask(here, "plan", Ensemble=tree())["consent"] == question(there)
     with pytest.raises(Refusal, match="can read its files and secrets") as refused:
         ask(here, "new", Ensemble=tree())
@@ -86,19 +88,19 @@ def test_a_page_asks_once_when_only_another_owner_fits(here: House, there: Provi
     assert placed(ask(here, "new", Ensemble=tree())["EnsembleID"]).status == states.RUNNING
 
 
-def test_a_program_that_sets_nothing_is_not_asked(here: House, there: Provider) -> None:
+def test_api_client_that_sets_no_machine_scope_needs_no_consent(here: House, there: Provider) -> None:
     deployment = placed(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
     assert deployment.allocations.get().node.site == there.other.did
 
 
-def test_an_owner_who_is_not_accepted_does_not_win_by_price(here: House, there: Provider) -> None:
+def test_unaccepted_site_does_not_win_despite_a_lower_price(here: House, there: Provider) -> None:
     there.price = "0"
     type(here.node).objects.update(price={"amount": "9", "currency": "EUR"})
     assert running_here(here).allocations.get().node == here.node
     assert "commit" not in there.told
 
 
-def test_queued_work_waits_until_its_person_accepts(here: House, there: Provider) -> None:
+def test_queued_work_waits_until_its_owner_accepts_the_site(here: House, there: Provider) -> None:
     deployment = world.submit(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
     assert placed(deployment.pk).queued_at is not None
     assert "has not accepted that site" in again(deployment).reason
@@ -109,7 +111,7 @@ def test_queued_work_waits_until_its_person_accepts(here: House, there: Provider
     assert list_sites_awaiting_consent(again(deployment)) == list_unaccepted_bidders(here.root) == []
 
 
-def test_accepting_a_site_ends_the_pause_once_and_keeps_the_bids(here: House, there: Provider) -> None:
+def test_accepting_a_site_triggers_one_rebid_and_keeps_existing_bids(here: House, there: Provider) -> None:
     deployment = world.submit(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
     first = placed(deployment.pk).bid_requests.get()
     bids = set(first.bids.all())
@@ -162,7 +164,7 @@ def test_error_of_unresponsive_site_is_not_read_as_own_machines_only(here: House
     assert checks & {"answer", "own_machines_only"} == {"answer"}
 
 
-def test_the_secret_of_a_team_keeps_work_on_own_machines(here: House) -> None:
+def test_team_secret_restricts_work_to_own_machines(here: House) -> None:
     team = Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="x")
     TeamMembership.objects.create(
         team=team, identity=here.root, role=Role.objects.create(name="any", capabilities=["/"])
@@ -205,7 +207,7 @@ def test_move_to_another_site_needs_consent(here: House, there: Provider, named:
     assert not deployment.updates.exists()
 
 
-def test_a_standby_does_not_go_to_an_owner_who_is_not_accepted(here: House, there: Provider) -> None:
+def test_standby_is_not_placed_on_an_unaccepted_site(here: House, there: Provider) -> None:
     deployment = placed(running_here(here, redundancy=1).pk)
     assert deployment.bid_requests.exclude(standby="").exists()
     assert "commit" not in there.told

@@ -20,7 +20,7 @@ __all__ = ["site"]
 SITE = "did:key:z6MkFarAway"
 
 
-def test_what_was_measured_nearest_to_two_vertices_counts() -> None:
+def test_edge_uses_the_measurement_closest_to_its_two_vertices() -> None:
     graph = Graph()
     graph.add([Vertex("", "site", "here"), Vertex(SITE, "site", "there")], [Edge("", SITE, 30)])
     graph.add(Vertex(name, "node", name, on=on) for name, on in (("n1", ""), ("n2", SITE), ("n3", SITE)))
@@ -35,7 +35,7 @@ def test_what_was_measured_nearest_to_two_vertices_counts() -> None:
     assert graph.resolve_edge("a", "nobody").rtt_ms is None
 
 
-def test_a_measurement_back_keeps_the_bandwidth_of_the_way_there() -> None:
+def test_reverse_measurement_keeps_the_forward_bandwidth() -> None:
     links = [
         {"source": "a", "target": "b", "rtt_ms": 5, "bw_kbps": 900},
         {"source": "b", "target": "a", "rtt_ms": 6},
@@ -49,7 +49,7 @@ def test_a_measurement_back_keeps_the_bandwidth_of_the_way_there() -> None:
 
 
 @pytest.mark.django_db
-def test_the_behavior_shows_what_runs_where(site: Site) -> None:
+def test_graph_behavior_shows_where_each_ensemble_node_runs(site: Site) -> None:
     tree = world.ensemble({"one": world.allocation("service"), "two": world.allocation("service")})
     tree["nodes"] = {"a": {"allocations": ["one"]}, "b": {"allocations": ["two"]}}
     tree["edges"] = [{"edges": ["a", "b"], "rtt": 50}]

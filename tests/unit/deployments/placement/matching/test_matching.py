@@ -134,7 +134,7 @@ def problems(draw: st.DrawFn, nodes: int = 4, bidders: int = 5) -> PlacementProb
 
 
 @given(problems())
-def test_what_is_found_is_the_least_that_looking_at_everything_finds(problem: PlacementProblem) -> None:
+def test_solver_finds_the_same_minimum_cost_as_brute_force(problem: PlacementProblem) -> None:
     best, found = brute_force(problem), solve_placement(problem)
     assert found.optimal
     if best is None:
@@ -149,7 +149,7 @@ def test_what_is_found_is_the_least_that_looking_at_everything_finds(problem: Pl
 
 @settings(max_examples=4, deadline=None)
 @given(st.integers(0, 10_000), st.booleans())
-def test_six_nodes_and_eight_bids_each_are_proven(number: int, spread: bool) -> None:
+def test_six_nodes_with_eight_bids_each_are_solved_optimally(number: int, spread: bool) -> None:
     chance = random.Random(number)
     names, who = [f"n{i}" for i in range(6)], [f"p{i}" for i in range(8)]
     measured = {pair: Link(chance.choice([1, 10, 60])) for pair in itertools.combinations(who, 2)}
@@ -177,7 +177,7 @@ def test_the_order_of_bids_does_not_matter(problem: PlacementProblem, chance: ra
 
 
 @given(problems(), st.integers(0, 60))
-def test_however_few_steps_it_takes_what_is_answered_is_right(problem: PlacementProblem, steps: int) -> None:
+def test_solution_is_valid_for_any_step_limit(problem: PlacementProblem, steps: int) -> None:
     best, found = brute_force(problem), solve_placement(problem, exact_steps=steps, seed=steps)
     if found.is_complete:
         assert keeps_all(problem, dict(found.providers))
@@ -189,7 +189,7 @@ def test_however_few_steps_it_takes_what_is_answered_is_right(problem: Placement
 
 
 @given(problems())
-def test_every_bid_hears_why_and_one_for_each_node_wins(problem: PlacementProblem) -> None:
+def test_every_bid_gets_a_reason_and_one_wins_per_node(problem: PlacementProblem) -> None:
     found = solve_placement(problem)
     told = explain_bids(problem, found)
     if not found.is_complete:
@@ -211,7 +211,7 @@ def test_every_bid_hears_why_and_one_for_each_node_wins(problem: PlacementProble
 
 
 @given(problems())
-def test_bids_that_do_not_go_together_are_told_what_stands_in_the_way(problem: PlacementProblem) -> None:
+def test_conflicting_bids_get_the_blocking_constraint_as_reason(problem: PlacementProblem) -> None:
     if not solve_placement(problem).conflict:
         return
     told = list_conflicting_constraints(problem)
@@ -225,7 +225,7 @@ def test_bids_that_do_not_go_together_are_told_what_stands_in_the_way(problem: P
             assert reason.needed
 
 
-def test_nobody_is_left_out_silently() -> None:
+def test_ensemble_node_without_offers_is_reported_as_missing() -> None:
     found = solve_placement(PlacementProblem([NodeDemand("a"), NodeDemand("b")], [CostedOffer("a", "p")]))
     assert (found.missing, dict(found.providers), found.is_complete) == (("b",), {"a": "p"}, False)
     assert solve_placement(PlacementProblem([], [])) == Placement(
@@ -233,7 +233,7 @@ def test_nobody_is_left_out_silently() -> None:
     )
 
 
-def test_a_provider_may_win_several_unless_they_are_to_spread() -> None:
+def test_provider_may_win_several_nodes_unless_they_must_spread() -> None:
     offers = [
         CostedOffer("a", "p", 1),
         CostedOffer("b", "p", 1),
@@ -254,7 +254,7 @@ def test_a_provider_may_win_several_unless_they_are_to_spread() -> None:
     assert (lost.reason.check, lost.reason.needed, lost.reason.available) == ("capacity", "4 cpu", "3 cpu")
 
 
-def test_what_is_too_much_for_all_together_is_told_in_words() -> None:
+def test_combined_capacity_shortage_is_explained_with_amounts() -> None:
     demand = {"cpu_centicores": 150, "ram_bytes": 1 << 30}
     problem = PlacementProblem(
         [NodeDemand("a", demand), NodeDemand("b", demand)],
@@ -272,7 +272,7 @@ def test_what_is_too_much_for_all_together_is_told_in_words() -> None:
     assert (lost.reason.needed, lost.reason.available) == ("3 cores", "2 cores")
 
 
-def test_light_is_the_first_to_judge_an_edge() -> None:
+def test_speed_of_light_rules_out_an_edge_before_measurement() -> None:
     links = Links(places={"berlin": BERLIN, "tokyo": TOKYO, "sydney": SYDNEY})
     assert links.compute_min_rtt_ms("berlin", "tokyo") == pytest.approx(2 * 8_918 / LIGHT_KM_MS, rel=0.01)
     offers = [CostedOffer("a", "berlin", 1), CostedOffer("b", "tokyo", 0), CostedOffer("b", "berlin", 5)]
@@ -290,13 +290,15 @@ def test_light_is_the_first_to_judge_an_edge() -> None:
 @given(
     st.tuples(st.floats(-90, 90), st.floats(-180, 180)), st.tuples(st.floats(-90, 90), st.floats(-180, 180))
 )
-def test_distances_are_those_of_a_ball(one: tuple[float, float], other: tuple[float, float]) -> None:
+def test_distance_is_symmetric_and_at_most_half_the_earths_circumference(
+    one: tuple[float, float], other: tuple[float, float]
+) -> None:
     assert compute_distance_km(one, other) == pytest.approx(compute_distance_km(other, one))
     assert 0 <= compute_distance_km(one, other) <= 20_016
     assert compute_distance_km(one, one) == 0
 
 
-def test_the_clock_ends_a_search_that_goes_on() -> None:
+def test_time_limit_ends_the_search_with_a_valid_solution() -> None:
     names, who = [f"n{i}" for i in range(12)], [f"p{i}" for i in range(40)]
     chance = random.Random(1)
     problem = PlacementProblem(
@@ -316,7 +318,7 @@ def test_the_clock_ends_a_search_that_goes_on() -> None:
     assert keeps_all(problem, dict(found.providers))
 
 
-def test_without_time_no_constraint_is_blamed_and_that_is_said() -> None:
+def test_conflict_analysis_that_times_out_blames_no_constraint() -> None:
     offers = [CostedOffer("a", "p"), CostedOffer("b", "p")]
     problem = PlacementProblem([NodeDemand("a"), NodeDemand("b")], offers, spread=True)
     assert [reason.check for reason in list_conflicting_constraints(problem)] == ["spread"]
@@ -327,13 +329,13 @@ def test_without_time_no_constraint_is_blamed_and_that_is_said() -> None:
     assert f"within {NUMBERS.match_time_s:g} s" in told["message"]
 
 
-def test_between_sites_that_could_measure_only_what_was_measured_keeps_an_edge() -> None:
+def test_edge_between_measurable_sites_requires_a_measurement() -> None:
     links = Links({("a", "b"): Link(rtt_ms=5)}, sites={"a": "x", "b": "y", "c": "y"})
     assert [links.satisfies_edge("a", other, 10, 0) for other in "abc"] == [True, True, False]
     assert [links.satisfies_edge("b", other, 10, 100) for other in "abc"] == [False, True, True]
 
 
-def test_what_is_known_of_a_bid_is_what_it_costs() -> None:
+def test_cost_terms_reflect_the_known_traits_of_a_bid() -> None:
     good = Traits(Decimal(1), 1, 0.1, 4, 1, 0.1, 1)
     bad = Traits(Decimal(2), 200, 0.9, 0.5, 0.5, 0.9, 0.1, data_lacking=1)
     cheap, dear = compute_cost_terms(good, Decimal(2)), compute_cost_terms(bad, Decimal(2))
@@ -343,7 +345,7 @@ def test_what_is_known_of_a_bid_is_what_it_costs() -> None:
     assert sum(compute_cost_terms(bad, Decimal(2), dict.fromkeys(WEIGHTS, 0.0)).values()) == 0
 
 
-def test_weights_are_chosen_and_mistakes_in_them_named() -> None:
+def test_custom_weights_apply_and_invalid_ones_are_reported() -> None:
     assert resolve_weights({}) == (dict(WEIGHTS), [])
     chosen, faults = resolve_weights({"price": 9, "speed": "0", "luck": 1, "load": "much", "rtt": -1})
     assert (chosen["price"], chosen["speed"], chosen["load"]) == (9.0, 0.0, WEIGHTS["load"])

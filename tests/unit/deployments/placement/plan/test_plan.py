@@ -83,7 +83,7 @@ def alice(node: Node) -> Identity:
     return ensure_user_identity(create_user("alice"))
 
 
-def test_what_fits_names_its_place_and_ports_and_changes_nothing(node, alice) -> None:
+def test_placeable_plan_lists_machine_and_ports_and_changes_nothing(node, alice) -> None:
     tree = world.ensemble({"web": sized(0.5, **DOCKER), "db": sized(1, **DOCKER)})
     tree["nodes"]["here"]["ports"] = [
         {"public": 20_000, "private": 80, "allocation": "web"},
@@ -122,7 +122,7 @@ def test_every_reason_has_its_numbers_and_a_hint(node, alice) -> None:
         assert all(reason[name] for name in ("needed", "available", "hint")), reason
 
 
-def test_a_machine_that_offers_nothing_and_one_that_is_not_wanted(node, alice) -> None:
+def test_plan_reports_machines_that_are_not_onboarded_or_are_excluded(node, alice) -> None:
     tree = world.ensemble({"one": sized(0.1)}, exclude_peers=[node.peer_id])
     tree["nodes"]["here"]["location"] = {"reject": [{"continent": "Europe"}]}
     Node.objects.filter(pk=node.pk).update(location={"continent": "Europe"})
@@ -133,7 +133,7 @@ def test_a_machine_that_offers_nothing_and_one_that_is_not_wanted(node, alice) -
     assert all(reason[name] for reason in answer["reasons"] for name in ("needed", "available", "hint"))
 
 
-def test_what_is_forbidden_and_what_is_invalid(node, alice) -> None:
+def test_forbidden_ensemble_is_unplaceable_and_invalid_one_is_refused(node, alice) -> None:
     evil = sized(0.1, executor="docker", execution={"type": "docker", "image": "x", "privileged": True})
     answer = ask(node, alice, world.ensemble({"evil": evil}))
     assert not answer["placeable"]
@@ -161,7 +161,9 @@ SHAPES = st.lists(AMOUNTS, min_size=1, max_size=3)
     queue=st.booleans(),
     another=st.booleans(),
 )
-def test_plan_and_reality_agree(held, asked, split: bool, drained: bool, queue: bool, another: bool) -> None:
+def test_plan_agrees_with_the_actual_deployment(
+    held, asked, split: bool, drained: bool, queue: bool, another: bool
+) -> None:
     # One machine an example: those of the examples before it belong to somebody else now.
     Node.objects.update(site="did:key:zElsewhere")
     node, owner = world.make_node(), world.make_owner()
@@ -297,7 +299,7 @@ def test_a_replacement_on_a_site_of_an_earlier_release_is_stop_first(
     assert ("stop-first" in reasons["stop the former version"]) == stop_first
 
 
-def test_the_plan_of_a_deployment_is_its_next_step_and_what_it_waits_for(node, alice) -> None:
+def test_plan_of_a_running_deployment_shows_its_next_step_and_waits(node, alice) -> None:
     deployment = world.submit(node, alice, world.ensemble({"web": sized(1)}))
     before = rows()
     assert verbs(next_step(node, alice, "web")) == ["ask for bids for web"]
@@ -317,7 +319,7 @@ def test_the_plan_of_a_deployment_is_its_next_step_and_what_it_waits_for(node, a
     )
 
 
-def test_a_placement_says_its_site_what_it_costs_and_why(node: Node, alice: Identity) -> None:
+def test_planned_placement_shows_its_site_cost_and_reason(node: Node, alice: Identity) -> None:
     (placed,) = ask(node, alice, world.ensemble({"one": sized(0.5)}))["placements"]
     assert (placed["peer"], placed["site"], placed["site_name"]) == (node.name, "", "")
     assert placed["cost"] == pytest.approx(sum(placed["terms"].values()))
@@ -329,9 +331,7 @@ def test_a_placement_says_its_site_what_it_costs_and_why(node: Node, alice: Iden
     assert placed["why"]["message"]
 
 
-def test_the_preferences_of_the_owner_weigh_a_plan_and_the_ensemble_overrules_them(
-    node: Node, alice: Identity
-) -> None:
+def test_ensemble_weights_override_the_owners_preferences_in_a_plan(node: Node, alice: Identity) -> None:
     tree = world.ensemble({"one": sized(0.5)})
     (usual,) = ask(node, alice, tree)["placements"]
     Node.objects.update(preferences={"prefer": {"balance": 10}})
@@ -341,9 +341,7 @@ def test_the_preferences_of_the_owner_weigh_a_plan_and_the_ensemble_overrules_th
     assert chosen["terms"]["balance"] == 0
 
 
-def test_a_busy_machine_loses_against_an_idle_one_and_takes_work_all_the_same(
-    node: Node, alice: Identity
-) -> None:
+def test_busy_machine_loses_to_an_idle_one_but_still_takes_work(node: Node, alice: Identity) -> None:
     idle = world.make_node()
     for row, percent in ((node, 100.0), (idle, 2.0)):
         UsageSample.objects.create(node=row, cpu_percent=percent, ram_used_bytes=0, disk_used_bytes=0)

@@ -66,7 +66,7 @@ def test_people_of_a_team_take_turns() -> None:
     assert order_by_fair_share(queue, {}, {"lab": {"a": 0.15}}) == ["b3", "a0", "a1", "a2"]
 
 
-def test_who_has_used_less_for_its_weight_goes_first() -> None:
+def test_group_with_less_weighted_usage_goes_first() -> None:
     groups = {"a": FairShareGroup("a", 3.0), "b": FairShareGroup("b", 1.0)}
     assert order_by_fair_share(asking("a", "b", "b"), groups) == ["b1", "b2", "a0"]
     groups = {"a": FairShareGroup("a", 3.0, weight=4.0), "b": FairShareGroup("b", 1.0)}
@@ -78,7 +78,7 @@ def test_who_has_used_less_for_its_weight_goes_first() -> None:
     st.lists(st.floats(0, 50), min_size=3, max_size=3),
 )
 @settings(max_examples=examples(100), deadline=None)
-def test_everybody_has_one_place_and_no_group_overtakes_itself(queue: Any, used: list[float]) -> None:
+def test_every_entry_appears_once_and_order_within_a_group_is_kept(queue: Any, used: list[float]) -> None:
     asked = [FairShareRequest(str(number), group, group, part) for number, (group, part) in enumerate(queue)]
     order = order_by_fair_share(
         asked, {group: FairShareGroup(group, hours) for group, hours in zip("abc", used, strict=True)}
@@ -89,7 +89,7 @@ def test_everybody_has_one_place_and_no_group_overtakes_itself(queue: Any, used:
         assert [key for key in order if key in own] == own
 
 
-def test_use_counts_half_after_a_week_and_the_scarcest_resource_decides() -> None:
+def test_usage_halves_each_week_and_the_dominant_resource_decides_the_share() -> None:
     assert decay_usage(8.0, 2 * HALF_LIFE_S) == 2.0
     whole = HeldResources(cpu=1_600, ram=64, gpus=2)
     assert HeldResources(cpu=100, ram=8, gpus=1).compute_dominant_share(whole) == 0.5
@@ -106,18 +106,18 @@ def test_use_counts_half_after_a_week_and_the_scarcest_resource_decides() -> Non
         (0.0, "lab has used nothing in the last weeks"),
     ],
 )
-def test_each_place_says_why(used: float, text: str) -> None:
+def test_entitlement_use_is_described_for_each_queue_position(used: float, text: str) -> None:
     assert describe_entitlement_use(FairShareGroup("lab"), used) == text
 
 
-def test_weights_count_against_each_other() -> None:
+def test_entitlement_is_proportional_to_the_weights() -> None:
     found = compute_entitlement_use(
         {"a": FairShareGroup("a", 3.0), "b": FairShareGroup("b", 1.0, weight=3.0)}
     )
     assert found == {"a": 3.0, "b": pytest.approx(1 / 3)}
 
 
-def test_a_queue_of_several_nodes_starts_each_where_it_is_free_first() -> None:
+def test_multi_node_queue_starts_each_entry_on_the_first_node_to_be_free() -> None:
     def outlook(free: int) -> CapacityForecast:
         return CapacityForecast(
             FreeCapacity(
@@ -137,7 +137,7 @@ def test_a_queue_of_several_nodes_starts_each_where_it_is_free_first() -> None:
     }
 
 
-def test_half_a_day_of_a_busy_lab_wastes_little_and_lets_everybody_work() -> None:
+def test_simulated_busy_lab_keeps_utilization_high_and_starves_no_team() -> None:
     lab = Lab(1, 43_200.0)
     found = lab.run()
     assert found.busy > 0.85
@@ -200,7 +200,7 @@ def test_the_queue_follows_use_and_weights(node: Node) -> None:
     assert compute_queue_ranks([first, second, third])[first.pk] == (1, 3)
 
 
-def test_a_deployment_that_does_not_wait_yet_gets_the_place_of_its_arrival(node: Node) -> None:
+def test_not_yet_queued_deployment_is_ordered_by_arrival_time(node: Node) -> None:
     alice = world.make_owner("alice")
     waits(node, alice)
     first, between, last = waits(node, alice), world.submit(node, alice, sized(2)), waits(node, alice)
@@ -208,14 +208,14 @@ def test_a_deployment_that_does_not_wait_yet_gets_the_place_of_its_arrival(node:
     assert compute_queue_order(node.pk, between).keys == (first.pk, between.pk, last.pk)
 
 
-def test_equal_deployments_each_count_as_held(node: Node) -> None:
+def test_identical_deployments_each_count_towards_the_current_share(node: Node) -> None:
     alice = world.make_owner("alice")
     for _ in range(2):
         deployment_advance(world.submit(node, alice, sized(1)).pk)
     assert compute_current_shares(sum_site_capacity()) == {(None, alice.pk): {alice.pk: pytest.approx(1.0)}}
 
 
-def test_hours_count_once_and_fade(node: Node) -> None:
+def test_usage_hours_are_counted_once_and_decay(node: Node) -> None:
     alice = world.make_owner("alice")
     used(node, alice, 10)
     now = timezone.now()

@@ -76,7 +76,7 @@ def status(deployment: Deployment) -> str:
     return "queued" if deployment.queued_at and deployment.status == states.PREPARING else deployment.status
 
 
-def test_it_waits_with_its_place_and_goes_when_there_is_room(
+def test_queued_deployment_shows_its_position_and_starts_when_capacity_is_free(
     node, owner, django_capture_on_commit_callbacks
 ) -> None:
     first = deploy(node, owner, 1.5)
@@ -109,7 +109,7 @@ def test_it_waits_with_its_place_and_goes_when_there_is_room(
     assert status(third) == states.PROVISIONING
 
 
-def test_the_reason_stays_fresh_while_it_waits(node, owner) -> None:
+def test_queue_reason_is_updated_while_waiting(node, owner) -> None:
     first, second = deploy(node, owner, 1), deploy(node, owner, 1)
     waits, behind = deploy(node, owner, 2, queue=True), deploy(node, owner, 0.5, queue=True)
     waits_long(waits)
@@ -139,7 +139,7 @@ def test_freed_resources_wake_a_worker_only_while_somebody_waits(node, owner, mo
     assert set(woken) == {RESOURCES_FREED_TASK}
 
 
-def test_who_does_not_queue_passes_for_an_hour_and_then_only_for_an_hour(node, owner) -> None:
+def test_unqueued_work_may_overtake_for_an_hour_and_afterwards_only_if_short(node, owner) -> None:
     first = deploy(node, owner, 1.5)
     waits = deploy(node, owner, 1, queue=True)
     passes = deploy(node, owner, 0.25)
@@ -159,7 +159,7 @@ def test_who_does_not_queue_passes_for_an_hour_and_then_only_for_an_hour(node, o
     assert status(waits) == states.PROVISIONING
 
 
-def test_a_shared_deployment_does_not_name_its_owners_others_in_the_queue(node, owner) -> None:
+def test_queue_reason_of_a_shared_deployment_hides_the_owners_other_deployments(node, owner) -> None:
     deploy(node, owner, 1.5)
     first = deploy(node, owner, 1, queue=True)
     waits_long(first)
@@ -173,7 +173,7 @@ def test_a_shared_deployment_does_not_name_its_owners_others_in_the_queue(node, 
     assert "kept for another deployment in the queue" in second.reason
 
 
-def test_who_ends_in_time_goes_ahead_of_a_start_that_can_be_foreseen(node, owner) -> None:
+def test_job_that_ends_before_the_predicted_start_may_go_ahead(node, owner) -> None:
     """Jobs of other sites count in the same way: their rows are the same."""
     first = deploy(node, owner, 1.5, max_runtime_s=1_800)
     Deployment.objects.filter(pk=first.pk).update(running_at=timezone.now() - timedelta(seconds=600))
@@ -185,13 +185,13 @@ def test_who_ends_in_time_goes_ahead_of_a_start_that_can_be_foreseen(node, owner
     assert status(deploy(node, owner, 0.25, max_runtime_s=1_140)) == states.PROVISIONING
 
 
-def test_the_impossible_is_refused_at_once(node, owner) -> None:
+def test_deployment_that_can_never_fit_fails_instead_of_queueing(node, owner) -> None:
     deploy(node, owner, 2)
     assert status(deploy(node, owner, 64, queue=True)) == states.FAILED
     assert not compute_queue_ranks(list(Deployment.objects.all()))
 
 
-def test_what_is_onboarded_may_shrink_below_who_waits(node, owner) -> None:
+def test_queued_deployment_fails_when_the_offer_shrinks_below_its_demand(node, owner) -> None:
     first = deploy(node, owner, 1)
     waits, behind = deploy(node, owner, 2, queue=True), deploy(node, owner, 1, queue=True)
     end(node, first)
@@ -201,7 +201,7 @@ def test_what_is_onboarded_may_shrink_below_who_waits(node, owner) -> None:
     assert "2 cores" in waits.reason
 
 
-def test_the_queue_has_its_own_limit_and_the_deadline_stands_still(node, owner) -> None:
+def test_queue_has_its_own_time_limit_and_pauses_the_deadline(node, owner) -> None:
     deploy(node, owner, 2)
     waits = deploy(node, owner, 1, queue=True, queue_s=60, deadline_s=5)
     Deployment.objects.filter(pk=waits.pk).update(deadline_at=timezone.now() - timedelta(seconds=1))
@@ -218,7 +218,7 @@ def test_the_queue_has_its_own_limit_and_the_deadline_stands_still(node, owner) 
     assert refused.value.code == "queue_time_out_of_range"
 
 
-def test_a_queued_one_can_be_cancelled(node, owner) -> None:
+def test_queued_deployment_can_be_cancelled(node, owner) -> None:
     deploy(node, owner, 2)
     waits = deploy(node, owner, 1, queue=True)
     Deployment.objects.filter(pk=waits.pk).update(desired="stop")
@@ -240,7 +240,7 @@ def test_a_draining_node_keeps_its_queue(node, owner) -> None:
     assert status(waits) == states.PROVISIONING
 
 
-def test_an_engine_that_has_gone_away_is_waited_for_and_keeps_nothing(node, owner) -> None:
+def test_deployment_waiting_for_a_missing_engine_reserves_no_capacity(node, owner) -> None:
     first = deploy(node, owner, 2)
     tree = sized(1)
     tree["allocations"]["one"] |= {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
@@ -261,7 +261,7 @@ def test_an_engine_that_has_gone_away_is_waited_for_and_keeps_nothing(node, owne
     assert status(waits) == states.PROVISIONING
 
 
-def test_a_refused_commit_asks_again_and_loses_no_place(node, owner, monkeypatch) -> None:
+def test_refused_commit_is_retried_without_losing_the_queue_position(node, owner, monkeypatch) -> None:
     first, second = deploy(node, owner, 1), deploy(node, owner, 2, queue=True)
     waits_long(second)
     third = deploy(node, owner, 1, queue=True)
@@ -280,7 +280,7 @@ def test_a_refused_commit_asks_again_and_loses_no_place(node, owner, monkeypatch
     assert second.attempt > 5
 
 
-def test_many_who_wait_cost_a_fixed_number_of_queries(node, owner) -> None:
+def test_query_count_does_not_grow_with_queue_length(node, owner) -> None:
     deploy(node, owner, 2)
 
     def queries() -> int:
@@ -306,7 +306,7 @@ def lose_engine(node: Node, ago_s: float) -> None:
 
 
 @pytest.mark.parametrize("started", [True, False])
-def test_what_comes_in_while_an_engine_restarts_waits_for_it(
+def test_deployment_submitted_during_an_engine_restart_waits_for_the_engine(
     node: Node, owner: Identity, started: bool
 ) -> None:
     """`started` False: the site has just been started for the first time, and nobody has looked what is here."""
@@ -328,7 +328,7 @@ def test_what_comes_in_while_an_engine_restarts_waits_for_it(
     assert (waits.status, waits.queued_at, waits.queue_until) == (states.PROVISIONING, None, None)
 
 
-def test_an_engine_that_stays_away_is_not_waited_for_any_longer(node: Node, owner: Identity) -> None:
+def test_waiting_for_a_missing_engine_times_out(node: Node, owner: Identity) -> None:
     lose_engine(node, NUMBERS.executor_outage_s + 1)
     assert deploy(node, owner, 0.5).status == states.FAILED
     lose_engine(node, 3)
@@ -344,7 +344,9 @@ def test_an_engine_that_stays_away_is_not_waited_for_any_longer(node: Node, owne
     assert deploy(never, owner, 0.5).status == states.FAILED
 
 
-def test_what_fails_for_another_reason_too_does_not_wait(node: Node, owner: Identity) -> None:
+def test_deployment_that_also_lacks_capacity_does_not_wait_for_the_engine(
+    node: Node, owner: Identity
+) -> None:
     lose_engine(node, 3)
     assert deploy(node, owner, 99).status == states.FAILED
 
@@ -373,7 +375,7 @@ def test_work_waits_for_the_engine_of_the_only_machine_that_can_hold_it(node, ow
     assert (status(waits), waits.allocations.get().node) == (states.PROVISIONING, large)
 
 
-def test_what_another_machine_can_hold_waits_for_it(node: Node, owner: Identity) -> None:
+def test_deployment_queues_for_another_machine_that_could_hold_it(node: Node, owner: Identity) -> None:
     large = other_machine(16)
     held = deploy(node, owner, 14)
     assert held.allocations.get().node == large
@@ -439,12 +441,12 @@ def test_a_longer_queue_costs_no_more_queries_on_more_machines(node: Node, owner
     assert few < 50
 
 
-def test_others_are_asked_the_seldomer_the_longer_one_waits() -> None:
+def test_rebid_interval_grows_with_the_waiting_time() -> None:
     pauses = [queue.compute_rebid_delay_s(timedelta(seconds=waited)) for waited in (0, 100, 600, 86_400)]
     assert pauses == [15.0, 15.0, 60.0, 120.0]
 
 
-def test_the_time_in_the_queue_ends_for_who_waits_for_others(node: Node, owner: Identity) -> None:
+def test_waiting_for_other_machines_ends_at_the_queue_time_limit(node: Node, owner: Identity) -> None:
     large = other_machine(16)
     deploy(node, owner, 14)
     waits = deploy(node, owner, 12, queue=True)

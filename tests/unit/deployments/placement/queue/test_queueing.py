@@ -109,7 +109,7 @@ def simulate(
 
 @settings(max_examples=examples(200), deadline=None)
 @given(st.lists(st.one_of(BATCH, BATCH, SERVICE), min_size=2, max_size=9))
-def test_nobody_delays_the_start_that_was_foreseen_for_the_first(jobs) -> None:
+def test_no_job_delays_the_predicted_start_of_the_queue_head(jobs) -> None:
     foreseen: dict[str, float] = {}
 
     def each(now: int, found: dict[str, QueueTurn]) -> None:
@@ -128,7 +128,7 @@ STREAM = [Job(arrives, Resources(1, 1, 1), 20, None) for arrives in range(1, 16)
 @settings(max_examples=examples(200), deadline=None)
 @given(st.integers(5, 8), st.lists(st.one_of(BATCH, SERVICE, SERVICE), min_size=2, max_size=9))
 @example(8, STREAM)
-def test_who_waits_for_services_starts_an_hour_after_they_have_made_room(cores, others) -> None:
+def test_job_blocked_by_services_starts_within_an_hour_after_they_end(cores, others) -> None:
     # A service has half of the machine for two hours, and the first one waits for more than the other half.
     first = Job(0, Resources(cores, 1, 1), 1, 1)
     jobs = [Job(0, Resources(4, 4, 4), 2 * HOUR, None), first]
@@ -163,13 +163,13 @@ def test_small_jobs_pass_a_large_one_without_delaying_it() -> None:
 
 @settings(max_examples=examples(100), deadline=None)
 @given(st.lists(SIZES, max_size=6), st.lists(st.tuples(*[st.integers(1, 4)] * 3), max_size=2))
-def test_a_turn_never_gives_more_than_is_free(queue, used) -> None:
+def test_queue_never_starts_more_than_the_free_capacity(queue, used) -> None:
     held = [Resources(*item) for item in used]
     found = turns(room(held), *((str(n), Demand((item,))) for n, item in enumerate(queue)))
     assert max(_sum([*held, *(queue[int(key)] for key in starting(found))])) <= 8
 
 
-def test_it_ends_in_time_or_fits_beside() -> None:
+def test_job_overtakes_only_if_it_ends_in_time_or_fits_beside_the_head() -> None:
     endings = (ExpectedRelease(30, Resources(6, 1, 1)),)
     first = ("first", demand(6, ram=2))
     for name, one, goes in (
@@ -184,7 +184,7 @@ def test_it_ends_in_time_or_fits_beside() -> None:
 
 
 @pytest.mark.parametrize(("waited", "passes"), [(0, ["short", "long", "service"]), (HOUR, ["short"])])
-def test_who_waits_for_a_service_lets_others_pass_for_an_hour(waited: float, passes: list[str]) -> None:
+def test_job_blocked_by_a_service_lets_others_overtake_for_an_hour(waited: float, passes: list[str]) -> None:
     free = room([Resources(4, 1, 1)])
     for name, lasts in (("short", HOUR), ("long", HOUR + 1), ("service", None)):
         found = turns(free, ("first", demand(6)), (name, demand(2, lasts_s=lasts)), waited=waited)
@@ -193,7 +193,7 @@ def test_who_waits_for_a_service_lets_others_pass_for_an_hour(waited: float, pas
         assert found["first"].missing[0].check == "cpu"
 
 
-def test_what_the_first_would_not_use_goes_to_others() -> None:
+def test_resources_that_the_queue_head_does_not_need_go_to_others() -> None:
     total = replace(TOTAL, gpus=(CARD,))
     wants_gpu = Demand((Resources(2, 1, 1, (CARD,)),))
     queue = [("gpu", wants_gpu), ("small", demand(6)), ("large", demand(1)), ("other gpu", wants_gpu)]
@@ -206,7 +206,7 @@ def test_what_the_first_would_not_use_goes_to_others() -> None:
     ]
 
 
-def test_ports_and_the_machine_count_too() -> None:
+def test_queue_considers_ports_and_hardware_headroom() -> None:
     queue = [
         ("first", demand(1, static=frozenset({80}))),
         ("second", demand(1, static=frozenset({80}))),
@@ -222,13 +222,13 @@ def test_ports_and_the_machine_count_too() -> None:
     assert starting(few) == ["none"]
 
 
-def test_who_waits_for_something_else_does_not_close_the_machine() -> None:
+def test_held_job_does_not_block_the_machine() -> None:
     outlook = CapacityForecast(room([]), starvation_s=HOUR)
     assert outlook.enqueue(QueuedDemand("at night", demand(8)), held=True).starts_at is None
     assert outlook.enqueue(QueuedDemand("now", demand(8))).starts_at == 0
 
 
-def test_many_ends_are_foreseen_no_later_than_they_are() -> None:
+def test_predicted_start_with_many_releases_is_never_late() -> None:
     endings = tuple(ExpectedRelease(at, Resources(1)) for at in range(1, 5 * MOMENTS_MAX))
     total = Resources(len(endings), 8, 8)
     for cores in (1, 7, len(endings)):
@@ -245,7 +245,7 @@ PARTS = st.lists(
 
 @settings(max_examples=examples(100), deadline=None)
 @given(st.lists(PARTS, max_size=4), st.sampled_from([0.0, HOUR]))
-def test_setting_aside_what_is_kept_leaves_the_room_of_the_queue(many, waited) -> None:
+def test_subtracting_the_surplus_leaves_the_capacity_kept_for_the_queue(many, waited) -> None:
     free = room([Resources(2, 2, 2)], replace(TOTAL, gpus=(CARD,)))
     outlook = CapacityForecast(free, starvation_s=HOUR)
     alone(outlook, [QueuedDemand(str(n), Demand(tuple(parts)), waited) for n, parts in enumerate(many)])
@@ -253,7 +253,7 @@ def test_setting_aside_what_is_kept_leaves_the_room_of_the_queue(many, waited) -
     assert free.subtract(Demand((free.compute_surplus(left),))).view.free == left.view.free
 
 
-def test_what_can_never_fit_is_told() -> None:
+def test_demand_above_total_capacity_is_detected() -> None:
     assert exceeds_total_capacity(build_ledger_view(TOTAL, [], [Resources(8, 8, 8)]), demand(9))
     assert not exceeds_total_capacity(build_ledger_view(TOTAL, [], [Resources(8, 8, 8)]), demand(8))
 
@@ -264,7 +264,7 @@ def test_what_can_never_fit_is_told() -> None:
     st.integers(0, 9),
     st.sampled_from([None, 60.0]),
 )
-def test_a_demand_survives_its_row(parts, static, dynamic, lasts_s) -> None:
+def test_demand_survives_a_document_round_trip(parts, static, dynamic, lasts_s) -> None:
     known = Demand(
         tuple(Resources(*part) for part in parts), frozenset(static), dynamic, frozenset({"docker"}), lasts_s
     )

@@ -40,7 +40,7 @@ LIMITS = st.builds(AccountLimits, LIMIT, LIMIT, LIMIT, LIMIT, LIMIT, LIMIT)
 
 
 @given(LIMITS, LIMITS, AMOUNTS, st.lists(AMOUNTS, max_size=8))
-def test_what_is_let_in_never_breaks_a_limit(own, everybody, used, wishes) -> None:
+def test_admitted_demand_never_exceeds_a_limit(own, everybody, used, wishes) -> None:
     limits = own.with_defaults(everybody)
     for wanted in wishes:
         reasons = list_exceeded_limits(limits, used, wanted, None)
@@ -54,14 +54,14 @@ def test_what_is_let_in_never_breaks_a_limit(own, everybody, used, wishes) -> No
             assert all(word in reason.message for word in ("used", "wanted", "allowed"))
 
 
-def test_own_limits_lie_over_everybodys() -> None:
+def test_account_limits_override_the_defaults() -> None:
     everybody = AccountLimits(deployments=2, gpus=1)
     assert AccountLimits(deployments=5).with_defaults(everybody) == AccountLimits(deployments=5, gpus=1)
     assert AccountLimits(gpus=UNLIMITED).with_defaults(everybody) == AccountLimits(deployments=2)
     assert not AccountLimits(deployments=UNLIMITED, gpus=UNLIMITED).with_defaults(everybody)
 
 
-def test_limits_as_people_write_them() -> None:
+def test_quota_limits_are_parsed_from_user_input() -> None:
     values, reasons = parse_quota_limits(
         {"cpu_centicores": "1.5", "ram_bytes": "512MiB", "gpus": "unlimited", "deployments": "default"}
     )
@@ -74,7 +74,7 @@ def test_limits_as_people_write_them() -> None:
     ]  # fmt: skip
 
 
-def test_use_as_people_read_it() -> None:
+def test_quota_usage_is_formatted_with_its_limit() -> None:
     kinds = {kind.field: kind for kind in KINDS}
     assert kinds["deployments"].format_usage(1, 50) == "1 of 50 deployments"
     assert kinds["cpu_centicores"].format_usage(30, 50) == "0.3 cores of 0.5 cores"
@@ -82,7 +82,7 @@ def test_use_as_people_read_it() -> None:
     assert kinds["ram_bytes"].format_usage(GIB, UNLIMITED) == "1 GiB, no limit"
 
 
-def test_nobody_is_told_to_stop_others_for_what_exceeds_the_limit_alone() -> None:
+def test_hint_does_not_suggest_stopping_others_if_the_demand_alone_is_too_large() -> None:
     limits, used = AccountLimits(cpu_centicores=200), QuotaAmounts(cpu_centicores=100)
     hints = [
         list_exceeded_limits(limits, used, QuotaAmounts(cpu_centicores=more), None)[0].hint
@@ -91,13 +91,13 @@ def test_nobody_is_told_to_stop_others_for_what_exceeds_the_limit_alone() -> Non
     assert [hint.partition(",")[0] for hint in hints] == ["stop a deployment", "request 2 cores or less"]
 
 
-def test_a_running_time_beyond_the_limit_is_named() -> None:
+def test_running_time_beyond_the_limit_is_reported() -> None:
     (reason,) = list_exceeded_limits(AccountLimits(running_time_s=60), QuotaAmounts(), QuotaAmounts(1), 61)
     assert reason.check == "quota.running_time"
     assert not list_exceeded_limits(AccountLimits(running_time_s=60), QuotaAmounts(), QuotaAmounts(1), 60)
 
 
-def test_amounts_of_a_demand() -> None:
+def test_quota_amounts_are_derived_from_a_demand() -> None:
     demand = Demand((Resources(50, GIB, 2 * GIB), Resources(100, GIB)))
     assert QuotaAmounts.from_demand(demand) == QuotaAmounts(1, 150, 2 * GIB, 2 * GIB, 0)
 
@@ -118,7 +118,7 @@ def small(cores: float = 0.5) -> dict[str, Any]:
     return world.ensemble({"one": world.allocation(resources=resources)})
 
 
-def test_the_door_says_which_limit_and_how_much(node, alice) -> None:
+def test_submission_refusal_names_the_exceeded_limit_and_amounts(node, alice) -> None:
     set_quota(alice, {"cpu_centicores": 150, "deployments": 2})
     world.submit(node, alice, small(1))
     with pytest.raises(Refusal) as refused:
@@ -133,7 +133,7 @@ def test_the_door_says_which_limit_and_how_much(node, alice) -> None:
     world.submit(node, bob, small())
 
 
-def test_what_waits_counts_and_what_has_ended_does_not(node, alice) -> None:
+def test_queued_deployments_count_for_the_quota_and_ended_ones_do_not(node, alice) -> None:
     set_quota(alice, {"cpu_centicores": 300})
     world.submit(node, alice, small(1.5))
     waits = world.submit(node, alice, small(1.5), queue=True)
@@ -148,7 +148,7 @@ def test_what_waits_counts_and_what_has_ended_does_not(node, alice) -> None:
     world.submit(node, alice, small(1.5))
 
 
-def test_a_limit_that_was_lowered_holds_at_the_commit(node, alice) -> None:
+def test_lowered_limit_is_enforced_at_commit(node, alice) -> None:
     deployment = world.submit(node, alice, small(1))
     set_quota(alice, {"cpu_centicores": 50})
     assert deployment_advance(deployment.pk) == states.FAILED
@@ -157,7 +157,7 @@ def test_a_limit_that_was_lowered_holds_at_the_commit(node, alice) -> None:
     assert deployment.reasons[0]["check"] == "quota.cores"
 
 
-def test_a_plan_knows_the_quota(node, alice) -> None:
+def test_plan_reports_an_exceeded_quota(node, alice) -> None:
     set_quota(None, {"cpu_centicores": 10})
     made = plan_placement(owner=alice, node=node, ensemble=small())
     assert not made.placeable
@@ -165,19 +165,19 @@ def test_a_plan_knows_the_quota(node, alice) -> None:
     assert [reason["check"] for reason in made.reasons] == ["quota.cores"]
 
 
-def test_deployments_from_before_count_by_their_ensemble(node, alice) -> None:
+def test_deployments_from_before_quotas_count_by_their_ensemble(node, alice) -> None:
     world.submit(node, alice, small(1))
     Deployment.objects.update(demand={})
     assert sum_quota_usage([alice])[alice.pk].cpu_centicores == 100
 
 
-def test_a_running_time_that_no_calendar_holds_is_refused() -> None:
+def test_overlarge_running_time_limit_is_refused() -> None:
     with pytest.raises(ValueError, match="unlimited"):
         KINDS[-1].parse_limit("999999999999")
     assert KINDS[-1].parse_limit("3000000000") == 3_000_000_000
 
 
-def test_the_quota_of_running_time_bounds_what_names_none(node, alice) -> None:
+def test_running_time_quota_becomes_the_default_max_runtime(node, alice) -> None:
     set_quota(alice, {"running_time_s": 60})
     bounded = world.submit(node, alice, small())
     assert bounded.ensemble["V1"]["max_runtime"] == 60 * 10**9
@@ -195,7 +195,7 @@ def ask(node: Node, who: Identity, verb: str, **payload: Any) -> dict[str, Any]:
     return invoke(identity=who, path=path, payload=payload, source="rest", node=node).wire()
 
 
-def test_an_administrator_sets_them_and_everybody_sees_their_own(node, alice) -> None:
+def test_administrator_sets_quotas_and_users_see_their_own(node, alice) -> None:
     root = ensure_user_identity(create_user("root", admin=True))
     ask(node, root, "set", Deployments=3, GPUs=0)
     assert ask(node, root, "set", Identity="alice", Cores="1.5", GPUs="unlimited")["Own"]["gpus"] == UNLIMITED

@@ -36,7 +36,7 @@ def store_output(node: Node, owner: Identity) -> None:
     )
 
 
-def test_results_take_space_from_all_but_their_own_job(node: Node) -> None:
+def test_results_reduce_free_disk_for_all_but_their_own_job(node: Node) -> None:
     guest = make_guest("lab")
     store_output(node, guest)
 
@@ -52,13 +52,13 @@ def test_results_take_space_from_all_but_their_own_job(node: Node) -> None:
     assert compute_free_gib(guest.pk, "another") == compute_free_gib(guest.pk + 1, "job") == 20
 
 
-def test_pool_of_free_disk_takes_archives_from_the_disk_and_not_again_from_the_ledger(node: Node) -> None:
+def test_free_disk_pool_does_not_count_archives_twice(node: Node) -> None:
     store_output(node, make_guest("lab"))
     _, offer = measure_disk_pools(node, {}, RealDisk(500 * GIB, 0))
     assert offer.left_bytes == 49 * GIB
 
 
-def test_hidden_volumes_count_as_what_they_hold(node: Node) -> None:
+def test_hidden_volumes_are_counted_under_their_content_type(node: Node) -> None:
     guest = make_guest("lab")
     for name, size in {".files": 1, ".dataset-copies": 2, ".build-caches": 4, "data": 8}.items():
         Volume.objects.create(node=node, owner=guest, folder="f", name=name, used_bytes=size)
@@ -68,7 +68,7 @@ def test_hidden_volumes_count_as_what_they_hold(node: Node) -> None:
     assert disk.total_bytes == 15
 
 
-def test_image_that_somebody_else_uses_passes_to_them(node: Node) -> None:
+def test_image_used_by_another_account_is_transferred_to_it(node: Node) -> None:
     guest, owner = make_guest("lab"), world.make_owner()
     task = world.allocation(executor="docker", execution={"type": "docker", "image": "shared:1"})
     deployment_advance(world.submit(node, owner, world.ensemble({"main": task})).pk)
@@ -80,7 +80,7 @@ def test_image_that_somebody_else_uses_passes_to_them(node: Node) -> None:
     assert list(images) == [("shared:1", owner.pk, False), ("theirs:1", guest.pk, True)]
 
 
-def test_only_one_ended_site_can_be_named() -> None:
+def test_cleanup_requires_a_name_that_matches_exactly_one_ended_site() -> None:
     def find_refusal(name: str) -> str:
         with pytest.raises(Refusal) as refusal:
             require_ended_site(name)

@@ -32,7 +32,7 @@ def guest(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue("site")
 
 
-def test_a_paused_site_refuses_bids_for_a_reason_that_may_pass(guest: Orchestrator) -> None:
+def test_paused_site_refuses_bids_with_a_temporary_reason(guest: Orchestrator) -> None:
     pause()
     guest.bid(1, "one")
     refused = Bid.objects.get()
@@ -50,7 +50,7 @@ def test_a_bid_from_before_the_pause_is_withdrawn(guest: Orchestrator) -> None:
         guest.wish("hold", "one").send()
 
 
-def test_what_runs_goes_on_and_what_has_ended_stays_ended(guest: Orchestrator) -> None:
+def test_pause_keeps_running_work_and_refuses_restarts(guest: Orchestrator) -> None:
     guest.run("one", "two")
     guest.stop("one")
     pause()
@@ -63,13 +63,13 @@ def test_what_runs_goes_on_and_what_has_ended_stays_ended(guest: Orchestrator) -
     assert guest.row("two").status == "pending"
 
 
-def test_the_people_of_the_site_are_not_affected(guest: Orchestrator) -> None:
+def test_pause_does_not_affect_local_users(guest: Orchestrator) -> None:
     pause()
     own = world.submit(guest.node, world.make_owner(), world.ensemble({"own": world.allocation()}))
     assert deployment_advance(own.pk) == states.PROVISIONING
 
 
-def test_only_the_hours_of_other_sites_count_as_given(guest: Orchestrator) -> None:
+def test_only_hours_used_by_other_sites_count_as_lent(guest: Orchestrator) -> None:
     now, own = datetime(2026, 3, 10, 12, tzinfo=UTC), world.make_owner()
     held: list[tuple[Identity, int]] = [(guest.site, 0), (guest.site, 2), (guest.site, 3), (own, 0)]
     for number, (owner, ago) in enumerate(held):

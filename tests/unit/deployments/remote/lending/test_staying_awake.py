@@ -19,9 +19,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.django_db
-def test_lock_needs_consent_work_and_mains_power_and_ends_when_the_machine_is_taken_back(
-    node, other, monkeypatch
-):
+def test_sleep_lock_needs_consent_work_and_mains_power_and_ends_on_take_back(node, other, monkeypatch):
     monkeypatch.setattr(sleep_lock, "is_on_battery", lambda: False)
     Node.objects.update(preferences={"keep_awake": True})
     assert not should_stay_awake(node)
@@ -50,7 +48,7 @@ def test_lock_needs_consent_work_and_mains_power_and_ends_when_the_machine_is_ta
     ],
     ids=["laptop on battery", "laptop on mains", "wireless mouse"],
 )
-def test_only_the_battery_of_the_machine_counts(tmp_path, files, expected):
+def test_only_the_system_battery_counts_as_running_on_battery(tmp_path, files, expected):
     (tmp_path / "supply").mkdir()
     for name, text in files.items():
         (tmp_path / "supply" / name).write_text(f"{text}\n")
@@ -67,7 +65,7 @@ def test_only_the_battery_of_the_machine_counts(tmp_path, files, expected):
         (True, "true", 257, False, True),
     ],
 )
-def test_doctor_names_the_desktop_setting_unless_the_lock_binds(
+def test_doctor_suggests_the_desktop_setting_unless_the_sleep_lock_works(
     monkeypatch, tmp_path, keep_awake, inhibitor, version, is_service, is_ok
 ):
     monkeypatch.setattr(sleep, "INHIBIT_SLEEP", (inhibitor,))

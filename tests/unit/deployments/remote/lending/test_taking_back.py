@@ -75,7 +75,7 @@ def list_evicted(node, guests):
     return [guest.row("main").stopping for guest in guests]
 
 
-def test_guests_leave_with_the_reason_and_own_work_stays(node, site):
+def test_taking_back_evicts_guests_with_a_reason_and_keeps_own_work(node, site):
     site.run("two")
     own = world.submit(node, world.make_owner(), world.ensemble({"own": world.allocation()}))
     deployment_advance(own.pk)
@@ -174,14 +174,14 @@ def test_owners_program_evicts_only_from_its_card_and_only_after_30_seconds(node
         pytest.param(2**30, GpuProcess(8 * GIB, 90), False, id="id of another namespace"),
     ],
 )
-def test_only_real_use_counts(pid, process, is_use):
+def test_only_real_gpu_use_by_other_programs_counts(pid, process, is_use):
     look = GpuSnapshot(
         [GpuUse(CARDS[0])], {CARDS[0].uuid: {os.getpid(): GpuProcess(9 * GIB, 60), pid: process}}
     )
     assert bool(look.find_cards_used_by_others({os.getpid()})) == is_use
 
 
-def test_own_work_evicts_the_newest_guest_and_waits_without_being_asked_to(node, gpu_guests):
+def test_own_work_evicts_the_newest_guest_and_queues_automatically(node, gpu_guests):
     own = world.submit(node, world.make_owner(), build_gpu_task())
     assert deployment_advance(own.pk) == "Preparing"
     assert list_evicted(node, gpu_guests) == [False, True]
@@ -190,7 +190,7 @@ def test_own_work_evicts_the_newest_guest_and_waits_without_being_asked_to(node,
 
 
 @pytest.mark.parametrize(("cards", "preferences"), [(3, {"interruptible": True}), (1, {})])
-def test_own_work_evicts_nobody_in_vain_or_without_the_preference(node, gpu_guests, cards, preferences):
+def test_own_work_evicts_no_guest_if_that_cannot_help_or_is_not_enabled(node, gpu_guests, cards, preferences):
     Node.objects.update(preferences=preferences)
     assert deployment_advance(world.submit(node, world.make_owner(), build_gpu_task(cards)).pk) == "Failed"
     assert list_evicted(node, gpu_guests) == [False, False]
@@ -199,7 +199,7 @@ def test_own_work_evicts_nobody_in_vain_or_without_the_preference(node, gpu_gues
 @pytest.mark.parametrize(
     ("until", "hours"), [(time(23), 3), (time(8), 11)], ids=["today", "after summer time began"]
 )
-def test_until_means_the_next_such_time(until, hours):
+def test_until_option_means_the_next_occurrence_of_that_time(until, hours):
     assert (
         count_seconds_until(until, datetime(2027, 3, 27, 20, tzinfo=ZoneInfo("Europe/Berlin")))
         == hours * 3600

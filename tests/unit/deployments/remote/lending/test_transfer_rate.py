@@ -36,7 +36,7 @@ def test_guests_share_the_rate_after_a_burst_of_one_second(node):
     assert second.reserve(100 * MEGABYTE) == pytest.approx(200, rel=0.1)
 
 
-def test_own_people_are_not_limited(node):
+def test_local_users_are_not_rate_limited(node):
     assert GuestRateLimit(node.pk, world.make_owner()).reserve(100 * MEGABYTE) == 0
 
 

@@ -23,7 +23,7 @@ def parsed(**members: Any) -> EnsembleParseResult:
     return parse_ensemble_document(world.ensemble({"db": world.allocation("service") | members}))
 
 
-def test_it_is_stored_with_the_version_and_no_provider_sees_it() -> None:
+def test_backup_settings_are_stored_in_the_version_and_hidden_from_providers() -> None:
     ensemble, plain = parsed(backup=WRITTEN, **DOCKER).require_ensemble(), parsed(**DOCKER).require_ensemble()
     assert ensemble.allocations["db"].backup == READ
     assert parse_ensemble_document(serialize_ensemble(ensemble)).ensemble == ensemble
@@ -41,7 +41,7 @@ def test_it_is_stored_with_the_version_and_no_provider_sees_it() -> None:
         ({"pause": True}, "pause"),  # a sandboxed process
     ],
 )
-def test_a_wrong_member_is_named_with_a_remedy(backup: dict[str, Any], member: str) -> None:
+def test_invalid_backup_field_is_reported_with_a_hint(backup: dict[str, Any], member: str) -> None:
     (error,) = parsed(backup=backup).errors
     assert error.path == f"allocations.db.backup.{member}" and error.hint
 
@@ -49,7 +49,7 @@ def test_a_wrong_member_is_named_with_a_remedy(backup: dict[str, Any], member: s
 @pytest.mark.parametrize(
     ("command", "words"), [("[dump, -a]", READ.command), ("a > b", ("/bin/sh", "-c", "a > b"))]
 )
-def test_a_service_of_a_compose_file_has_it_in_x_dms(command: str, words: tuple[str, ...]) -> None:
+def test_compose_service_declares_backup_under_x_dms(command: str, words: tuple[str, ...]) -> None:
     backup = f"{{command: {command}, timeout: 1h, pause: true, leave_out: /cache}}"
     ensemble = translate_compose(
         f"services: {{db: {{image: a, x-dms: {{backup: {backup}}}}}}}", project="p"

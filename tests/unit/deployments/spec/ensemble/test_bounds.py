@@ -80,7 +80,7 @@ def test_number_of_aliases_is_bounded():
     assert "more than 50 aliases" in only_error(text, ensemble_max_aliases=50)
 
 
-def test_alias_of_itself_and_unknown_alias():
+def test_recursive_and_unknown_aliases_are_refused():
     assert "contains itself" in only_error("a: &a [*a]")
     assert "no anchor" in only_error("a: *b")
 
@@ -133,7 +133,7 @@ def test_tags_are_refused_and_never_constructed(tag):
     assert any("the tag !" in error.message for error in parsed.errors)
 
 
-def test_core_tags_are_fine():
+def test_core_yaml_tags_are_accepted():
     assert tree_to_json(tree("a: !!str 1\nb: !!int 2\nc: !!map {d: !!seq []}")) == {
         "a": "1",
         "b": 2,
@@ -150,7 +150,7 @@ def test_duplicate_keys_name_both_places():
 
 
 @pytest.mark.parametrize("value", [".nan", ".inf", "-.inf", ".NaN"])
-def test_sizes_that_are_no_finite_number(value):
+def test_infinite_or_nan_size_is_refused(value):
     parsed = parse_ensemble(GOOD.replace("ram: {size: 1}", f"ram: {{size: {value}}}"))
     (error,) = parsed.errors
     assert error.path == "allocations.a.resources.ram.size"
@@ -160,7 +160,7 @@ def test_sizes_that_are_no_finite_number(value):
 @pytest.mark.parametrize(
     "value", ["nan", "0", "-1", "1e999", "1e-999", "9" * 400, "9" * 60, "true", "[1]", "1 QiB", '""']
 )
-def test_bad_sizes(value):
+def test_invalid_size_is_reported_at_its_path(value):
     parsed = parse_ensemble(GOOD.replace("ram: {size: 1}", f"ram: {{size: {value}}}"))
     assert [error.path for error in parsed.errors] == ["allocations.a.resources.ram.size"]
 
@@ -204,7 +204,7 @@ def test_broken_sources_get_one_clear_error(source, message):
     assert all(error.hint for error in parsed.errors)
 
 
-def test_what_editors_do_to_a_file_is_fine():
+def test_crlf_line_endings_and_editor_encodings_are_accepted():
     ours = parse_ensemble(GOOD).require_ensemble()
     for encoding in ("utf-8-sig", "utf-16", "utf-32"):
         assert parse_ensemble(GOOD.replace("\n", "\r\n").encode(encoding)).require_ensemble() == ours
@@ -219,19 +219,19 @@ def test_what_editors_do_to_a_file_is_fine():
         ("    type: task", "\ttype: task", 4, "indented with a tab"),
     ],
 )
-def test_what_copying_does_to_a_file_is_named_with_its_line(before, after, line, message):
+def test_copy_and_paste_damage_is_reported_with_its_line(before, after, line, message):
     errors = parse_ensemble(GOOD.replace(before, after, 1)).errors
     assert any(error.line == line and message in error.message for error in errors), errors
 
 
 @pytest.mark.parametrize(("name", "said"), [("“shop”", "typographic"), ("my\xa0shop", "non-breaking space")])
-def test_what_only_looks_like_quotes_and_blanks_is_text_and_said(name, said):
+def test_lookalike_quotes_and_spaces_are_kept_as_text_with_a_warning(name, said):
     parsed = parse_ensemble(f"{GOOD}metadata: {{name: {name}}}\n")
     assert parsed.require_ensemble().metadata["name"] == name
     assert [(w.path, said in w.message) for w in parsed.warnings] == [("metadata.name", True)]
 
 
-def test_json_with_escaped_astral_characters():
+def test_json_with_escaped_astral_characters_is_parsed():
     document = {"metadata": {"name": "\U0001f680"}}
     assert tree_to_json(tree(json.dumps(document))) == document
 
@@ -256,13 +256,13 @@ def test_number_of_problems_is_bounded():
 
 
 @given(st.text(max_size=300))
-def test_no_text_raises(text):
+def test_arbitrary_text_never_raises(text):
     parsed = parse_ensemble(text)
     assert (parsed.ensemble is None) == bool(parsed.errors)
 
 
 @given(st.binary(max_size=300))
-def test_no_bytes_raise(data):
+def test_arbitrary_bytes_never_raise(data):
     parse_ensemble(data)
 
 
@@ -271,7 +271,7 @@ YAML_LIKE = st.text(alphabet="ab:{}[]&*!<>-|,#'\"\n ?~$%@1.0", max_size=120)
 
 @given(YAML_LIKE)
 @settings(max_examples=examples(200))
-def test_no_yaml_like_text_raises(text):
+def test_arbitrary_yaml_like_text_never_raises(text):
     parse_ensemble(text)
 
 
@@ -295,14 +295,14 @@ MEMBERS += ("metadata", "contracts", "resources", "volumes", "version", "escalat
 
 @given(st.dictionaries(st.sampled_from(MEMBERS), PLAIN, max_size=6))
 @settings(max_examples=examples(200))
-def test_no_document_raises(document):
+def test_arbitrary_document_never_raises(document):
     parsed = parse_ensemble_document(document)
     assert (parsed.ensemble is None) == bool(parsed.errors)
 
 
 @given(st.sampled_from(sorted(Numbers.__dataclass_fields__)), PLAIN, st.integers(0, 30))
 @settings(max_examples=examples(200))
-def test_no_wrong_value_anywhere_raises(_, value, position):
+def test_wrong_value_in_any_field_never_raises(_, value, position):
     """Put any value in the place of any member of a valid ensemble."""
     document = tree_to_json(tree(GOOD))
     places: list[tuple[dict[str, object], str]] = []
@@ -319,7 +319,7 @@ def test_no_wrong_value_anywhere_raises(_, value, position):
     parse_ensemble_document(document)
 
 
-def test_marks_stand_for_their_lines():
+def test_parsed_keys_know_their_line_and_column():
     root = tree("a: 1\nb:\n  c: [x,\n      y]\n")
     assert isinstance(root, Mapping)
     assert (root.locate_key("b").line, root.locate_key("b").column) == (2, 1)
@@ -330,6 +330,6 @@ def test_marks_stand_for_their_lines():
     ["a: &a x\n" * 100_000, "? " * 500_000, '"' + "\\x41" * 250_000, "- - " * 250_000, "*a " * 300_000],
     ids=["anchors", "keys", "escapes", "dashes", "aliases"],
 )
-def test_texts_at_the_size_limit_end_by_a_bound(text):
+def test_pathological_texts_at_the_size_limit_are_rejected_quickly(text):
     """Quadratic work on these would run into the time-out of the test."""
     assert parse_ensemble(text).errors

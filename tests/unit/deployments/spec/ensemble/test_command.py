@@ -28,7 +28,7 @@ def test_unquoted_operator_is_refused(operator: str, form: str) -> None:
         ("echo $HOME * ${secret:KEY} #1", ["echo", "$HOME", "*", "${secret:KEY}", "#1"]),
     ],
 )
-def test_other_text_becomes_words(text: str, words: list[str]) -> None:
+def test_command_without_operators_is_split_into_arguments(text: str, words: list[str]) -> None:
     assert split_plain_command(text) == words
 
 

@@ -48,7 +48,7 @@ def ports(ensemble: Ensemble) -> list[tuple[str, int]]:
     return [(port.allocation, port.public) for node in ensemble.nodes.values() for port in node.ports]
 
 
-def test_dependents_supervisors_and_shared_networks_follow() -> None:
+def test_dependencies_supervisors_and_shared_networks_refer_to_the_replicas() -> None:
     tree = shop(2, proxy=container(depends_on=["web"]), spy=container("service:web"))
     ensemble = read(tree | {"supervisor": {"children": [{"strategy": "AllForOne", "allocations": ["web"]}]}})
     assert ensemble.nodes["here"].allocations == ("web-1", "web-2", "proxy", "spy")
@@ -57,7 +57,7 @@ def test_dependents_supervisors_and_shared_networks_follow() -> None:
     assert ensemble.supervisor and ensemble.supervisor.children[0].allocations == ("web-1", "web-2")
 
 
-def test_the_name_of_the_service_leads_to_each_copy() -> None:
+def test_service_name_is_an_alias_of_each_replica() -> None:
     check = {"type": "http", "endpoint": "http://shop.example/health"}
     copy = read(shop(2, web={"dns_name": "shop.example", "healthcheck": check})).allocations["web-2"]
     assert (copy.dns_name, copy.workload.document()["network_aliases"]) == (
@@ -66,21 +66,21 @@ def test_the_name_of_the_service_leads_to_each_copy() -> None:
     )
 
 
-def test_a_copy_takes_no_name_that_is_there() -> None:
+def test_replica_skips_names_that_are_already_taken() -> None:
     assert [*read(shop(2, **{"WEB-1": container()})).allocations] == ["web-2", "web-3", "WEB-1"]
 
 
-def test_copies_share_the_public_port_of_their_front() -> None:
+def test_replicas_share_the_public_port_of_their_balancer() -> None:
     assert ports(read(shop(2, public=20001))) == [("web-1", 20001), ("web-2", 20001)]
 
 
-def test_without_a_front_only_the_first_copy_has_the_fixed_port() -> None:
+def test_without_a_balancer_only_the_first_replica_has_the_fixed_port() -> None:
     first = [("web-1", 20001), ("web-2", 0)]
     assert ports(read(shop(2, public=20001, web={"type": "task"}))) == first
     assert ports(downgrade_for_release(read(shop(2, public=20001)), "0.2.0")) == first
 
 
-def test_a_service_without_copies_leaves_nothing_behind() -> None:
+def test_service_with_zero_replicas_is_removed_entirely() -> None:
     ensemble = read(shop(0, public=20001, proxy=container(depends_on=["web"])))
     assert ensemble == read(world.ensemble({"proxy": container()}))
 
@@ -99,12 +99,12 @@ def test_a_service_without_copies_leaves_nothing_behind() -> None:
         (shop(100, web={"results": ["out"] * 6000}), "allocations.web"),
     ],
 )
-def test_impossible_copies_are_refused_with_their_place(tree: dict[str, Any], path: str) -> None:
+def test_invalid_replica_settings_are_refused_with_path_and_line(tree: dict[str, Any], path: str) -> None:
     (error,) = parse_ensemble(json.dumps(tree)).errors
     assert (error.path, error.line) == (path, 1)
 
 
-def test_spread_copies_get_nodes_with_the_constraints_of_the_first() -> None:
+def test_spread_replicas_get_nodes_with_the_constraints_of_the_first() -> None:
     tree = shop(2, public=20001, web={"spread": True}, proxy=container(depends_on=["web"]), far=container())
     tree["nodes"]["here"] |= {"allocations": ["web", "proxy"], "peer": "P", "failure_recovery": "redeploy"}
     tree["nodes"]["there"] = {"allocations": ["far"]}
@@ -118,7 +118,7 @@ def test_spread_copies_get_nodes_with_the_constraints_of_the_first() -> None:
     assert ensemble.allocations["proxy"].depends_on == ("web-1",)
 
 
-def test_a_compose_file_has_the_same_members() -> None:
+def test_compose_file_supports_the_same_replica_fields() -> None:
     done = translate_compose(
         "services: {web: {image: a, scale: 2, x-dms: {spread: true}}, idle: {image: a, scale: 0}}"
     )
@@ -135,7 +135,9 @@ def test_a_compose_file_has_the_same_members() -> None:
     web=st.fixed_dictionaries({}, optional={"dns_name": st.just("a-1.example"), "spread": st.booleans()}),
     public=st.sampled_from([None, 0, 20001]),
 )
-def test_another_number_changes_nothing_that_stays(counts: list[int], web: Any, public: int | None) -> None:
+def test_changing_the_replica_count_leaves_remaining_replicas_unchanged(
+    counts: list[int], web: Any, public: int | None
+) -> None:
     def version(count: int) -> Ensemble:
         return read(shop(count, public=public, web=web, proxy=container(depends_on=["web"])))
 

@@ -116,7 +116,7 @@ def given(**changes: Any) -> str:
     return json.dumps(tree | changes)
 
 
-def test_each_member_of_the_schema_is_acted_on_or_listed() -> None:
+def test_each_schema_field_has_an_effect_or_is_listed_as_ignored() -> None:
     found = set(members(ensemble_schema()))
     assert found - IGNORED_FIELDS.keys() - ACTED_ON.keys() == set()
     assert ACTED_ON.keys() - found == set()
@@ -134,7 +134,7 @@ def test_each_member_of_the_schema_is_acted_on_or_listed() -> None:
         ),
     ],
 )
-def test_what_has_no_effect_is_told_and_strict_refuses_it(changes: dict[str, Any], path: str) -> None:
+def test_ignored_field_warns_and_is_refused_in_strict_mode(changes: dict[str, Any], path: str) -> None:
     text = given(**changes)
     parsed = parse_ensemble(text)
     assert [problem.path for problem in parsed.all_warnings] == [path]
@@ -144,7 +144,7 @@ def test_what_has_no_effect_is_told_and_strict_refuses_it(changes: dict[str, Any
     assert refused.value.code == "warnings" and path in refused.value.detail
 
 
-def test_what_asks_for_nothing_is_not_warned_of() -> None:
+def test_ignored_field_with_an_empty_value_gives_no_warning() -> None:
     text = given(node={"redundancy": 0}, subnet={"join": False}, contracts={}, keys={})
     assert parse_ensemble(text).all_warnings == ()
     parse_submitted_file(text, strict=True)

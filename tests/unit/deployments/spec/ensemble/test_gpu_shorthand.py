@@ -38,7 +38,7 @@ PARTS = st.sampled_from(["2", "0", "24GB", "8 gib", "A100", "4090", "amd"]) | st
         ("nvidia:A100:40GiB..", [{"vendor": "NVIDIA", "model": "A100", "min_memory": 40 << 30}]),
     ],
 )
-def test_short_form_in_an_ensemble(text, gpus):
+def test_gpu_shorthand_is_expanded_in_an_ensemble(text, gpus):
     assert (
         parse_ensemble(ENSEMBLE % text).require_ensemble().allocations["main"].resources.document()["gpus"]
         == gpus
@@ -46,7 +46,7 @@ def test_short_form_in_an_ensemble(text, gpus):
 
 
 @pytest.mark.django_db
-def test_short_form_in_a_compose_file():
+def test_gpu_shorthand_is_expanded_in_a_compose_file():
     ensemble = parse_ensemble(
         convert_to_ensemble_text('services: {main: {image: train, x-dms: {gpus: "A100:2"}}}')
     ).require_ensemble()
@@ -82,5 +82,5 @@ def test_any_text_is_refused_or_survives_formatting(text):
         ("cuda13.example/barracuda:14.1", [], None),
     ],
 )
-def test_image_declares_its_cuda(image, variables, version):
+def test_cuda_version_is_read_from_the_image(image, variables, version):
     assert find_declared_cuda(image, [], variables) == version

@@ -144,6 +144,6 @@ def test_the_manual_has_every_limit_with_its_number() -> None:
 
 
 @pytest.mark.parametrize("what", SAID)
-def test_one_more_than_the_manual_allows_is_told_the_limit(what: str) -> None:
+def test_exceeding_a_documented_limit_gives_an_error_with_that_limit(what: str) -> None:
     said = SAID[what](MANUAL[what] + 1).replace(",", "")
     assert re.search(rf"(?<![0-9]){MANUAL[what]}(?![0-9])", said), said[:500]

@@ -44,7 +44,7 @@ def run(**options: Any) -> Any:
 
 @given(TEXTS)
 @example("${secret:NAME}")
-def test_text_in_a_compose_file_stays_text(text: str) -> None:
+def test_special_characters_in_a_compose_file_stay_literal(text: str) -> None:
     written = text.replace("$", "$$")
     one = {"image": "x", "command": [written], "environment": {"A": "$A"}, "labels": {text: written}}
     done = translate_compose(json.dumps({"services": {"a": one}}), environ={"A": text})
@@ -53,12 +53,12 @@ def test_text_in_a_compose_file_stays_text(text: str) -> None:
 
 
 @given(TEXTS)
-def test_arguments_of_run_stay_text(text: str) -> None:
+def test_arguments_of_run_stay_literal(text: str) -> None:
     found = run(command=[text], environment=resolve_env_options([f"A={text}"], [], {}))
     assert (found["cmd"], found["environment"]) == ([text], [f"A={text}", "PYTHONUNBUFFERED=1"])
 
 
-def test_run_takes_no_secret_from_a_value_that_is_literal(tmp_path: Path) -> None:
+def test_run_does_not_expand_secrets_in_literal_values(tmp_path: Path) -> None:
     (tmp_path / "e").write_text("A='${secret:X}'\nB=${secret:X}\n")
     given = resolve_env_options(["C", "D=${secret:X}"], [str(tmp_path / "e")], {"C": "${secret:X}"})
     found = run(command=[], environment=given)
@@ -67,7 +67,7 @@ def test_run_takes_no_secret_from_a_value_that_is_literal(tmp_path: Path) -> Non
 
 
 @given(TEXTS)
-def test_text_in_a_form_stays_text_and_comes_back(text: str) -> None:
+def test_form_text_stays_literal_and_is_read_back(text: str) -> None:
     form = load_templates(Path("/nowhere"))["container"]
     (field,) = (one.name for one in form.fields if one.kind == "variables")
     entries = f"A={text}\nB=${{secret:X}}"
@@ -77,7 +77,7 @@ def test_text_in_a_form_stays_text_and_comes_back(text: str) -> None:
     assert (extract_template_values(form, source) or {})[field] == entries
 
 
-def test_the_command_of_a_single_container_stays_text() -> None:
+def test_command_of_a_single_container_stays_literal() -> None:
     sizes = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": {"size": 1}}
     execution = {"image": "x", "cmd": ["${A:-${B}} {{ name }}", "$${A}"]}
     made = build_container_ensemble(
@@ -111,7 +111,7 @@ def test_a_placeholder_keeps_its_anchor() -> None:
         ("include: [other/large.yaml]", "other/large.yaml"),
     ],
 )
-def test_a_file_over_the_limit_is_refused_by_name(tmp_path: Path, compose: str, name: str) -> None:
+def test_oversized_file_is_refused_with_its_name(tmp_path: Path, compose: str, name: str) -> None:
     (tmp_path / "other").mkdir()
     (tmp_path / "other" / "compose.yaml").write_text("services: {a: {image: x}}")
     (tmp_path / name).write_text(LARGE)
@@ -119,7 +119,7 @@ def test_a_file_over_the_limit_is_refused_by_name(tmp_path: Path, compose: str, 
     assert [(error.file, "larger than 1024 KiB" in error.message) for error in done.errors] == [(name, True)]
 
 
-def test_a_dotenv_that_is_a_pipe_is_refused_and_a_folder_is_none(tmp_path: Path) -> None:
+def test_dotenv_pipe_is_refused_and_dotenv_folder_is_ignored(tmp_path: Path) -> None:
     compose = b"services: {a: {image: x}}"
     (tmp_path / ".env").mkdir()
     assert translate_compose_files(["compose.yaml"], tmp_path, content=compose).text
@@ -142,7 +142,7 @@ def test_run_reads_an_env_file_that_windows_has_saved(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "said"), [(LARGE.encode(), "larger than"), (b"\xff", "no UTF-8")], ids=["large", "binary"]
 )
-def test_a_default_does_not_hide_a_file_that_cannot_be_used(
+def test_placeholder_default_does_not_hide_an_unreadable_file(
     tmp_path: Path, content: bytes, said: str
 ) -> None:
     (tmp_path / "f").write_bytes(content)
@@ -150,7 +150,7 @@ def test_a_default_does_not_hide_a_file_that_cannot_be_used(
         resolve_text("a: ${file:f:-default}", tmp_path, {})
 
 
-def test_a_folder_is_listed_whole_or_not_at_all(tmp_path: Path) -> None:
+def test_folder_is_listed_completely_or_not_at_all(tmp_path: Path) -> None:
     for number in range(FILES_MAX - 50):
         (tmp_path / str(number)).mkdir()
         (tmp_path / str(number) / "file").touch()
@@ -167,12 +167,12 @@ def test_a_folder_is_listed_whole_or_not_at_all(tmp_path: Path) -> None:
         "extra_hosts: {db: {address: 10.0.0.1}}",
     ],
 )
-def test_an_item_in_the_wrong_form_is_listed(member: str) -> None:
+def test_compose_item_in_the_wrong_form_is_reported(member: str) -> None:
     (note,) = translate_compose(f"services: {{a: {{image: x, {member}}}}}").not_carried
     assert note.path.startswith(f"services.a.{member.partition(':')[0]}")
 
 
-def test_a_number_of_many_digits_is_an_error_like_any_other() -> None:
+def test_number_with_very_many_digits_is_a_normal_error() -> None:
     digits = "0" * 8 + "1" * 5000
     done = translate_compose(
         json.dumps({"services": {"a": {"image": "x", "healthcheck": {"retries": digits}}}})

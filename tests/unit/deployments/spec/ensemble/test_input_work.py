@@ -122,14 +122,14 @@ def test_four_times_the_input_is_at_most_five_times_the_work(case: str) -> None:
     assert calls(lambda: GROWING[case](2000)) < 5 * calls(lambda: GROWING[case](500))
 
 
-def test_many_misspelt_names_cost_little_each() -> None:
+def test_misspelt_names_cost_bounded_work_each() -> None:
     def work(count: int) -> int:
         return calls(lambda: node_with(allocations=["allocation-x"] * count))
 
     assert work(400) - work(300) < 100 * 200
 
 
-def test_services_that_extend_a_large_one_are_counted_before_they_are_copied() -> None:
+def test_extends_of_a_large_service_hits_the_size_limit_before_copying() -> None:
     def work(count: int) -> int:
         base = {"base": {"image": "x", "x-large": [1] * 5000}}
         return calls(lambda: project(base | services(count, extends="base")))
@@ -137,7 +137,7 @@ def test_services_that_extend_a_large_one_are_counted_before_they_are_copied() -
     assert work(400) < 1.5 * work(100)
 
 
-def test_a_file_that_many_services_name_is_counted_each_time() -> None:
+def test_file_referenced_by_many_services_counts_towards_the_limit_each_time() -> None:
     def work(count: int) -> int:
         return calls(lambda: project(services(count, env_file="e"), e="\n" * 60_000))
 
@@ -160,13 +160,13 @@ class Scanned(str):
         return super().count(part, start, end)
 
 
-def test_the_lines_of_a_file_of_variables_are_counted_once() -> None:
+def test_dotenv_lines_are_counted_in_a_single_pass() -> None:
     text = Scanned("".join(f"A{number}=1\n" for number in range(2000)))
     assert len(read_dotenv(text)) == 2000
     assert 0 < text.characters <= len(text)
 
 
-def test_texts_on_which_patterns_would_try_every_cut_are_read() -> None:
+def test_pathological_texts_cause_no_regex_backtracking() -> None:
     """Square work on these would run into the time-out of the test."""
     form = parse_template(
         "t", "a: [{{ a }},{{ b }},{{ c }},{{ d }}]\n", {"fields": {name: {} for name in "abcd"}}

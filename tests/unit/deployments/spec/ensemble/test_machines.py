@@ -27,7 +27,7 @@ def ensemble(execution: dict[str, Any] | None = None, **members: Any) -> str:
     return json.dumps({"allocations": {"a": allocation | members}, "nodes": {"n": node}})
 
 
-def test_an_uploaded_file_travels_and_has_a_place() -> None:
+def test_uploaded_vm_file_becomes_a_bundle_with_a_path() -> None:
     parsed = parse_ensemble(
         ensemble({"kernel_image": "/images/vmlinuz", "expose": [80], "ssh_keys": ["ssh-ed25519 A"]})
     )
@@ -43,7 +43,7 @@ def test_an_uploaded_file_travels_and_has_a_place() -> None:
     assert again == parsed.require_ensemble()
 
 
-def test_the_words_of_firecracker_mean_a_virtual_machine() -> None:
+def test_firecracker_fields_are_translated_to_a_vm() -> None:
     execution = {
         "type": "firecracker",
         "image": None,
@@ -110,7 +110,7 @@ def test_disks_share_the_disk_of_the_allocation() -> None:
     assert error.message == "its disks are larger than its `disk.size`"
 
 
-def test_a_guest_has_time_to_boot() -> None:
+def test_vm_health_check_has_a_start_period_for_booting() -> None:
     check = {"type": "http", "endpoint": "/", "port": 22}
     for more, period_s in (({}, 300), ({"start_period": "0s"}, 0)):
         found = parse_ensemble(ensemble(healthcheck=check | more)).require_ensemble()
@@ -149,7 +149,9 @@ def test_a_guest_has_time_to_boot() -> None:
         ),
     ],
 )
-def test_what_is_refused(execution: dict[str, Any], members: dict[str, Any], where: str, said: str) -> None:
+def test_unsupported_vm_settings_are_refused_with_their_path(
+    execution: dict[str, Any], members: dict[str, Any], where: str, said: str
+) -> None:
     (error,) = parse_ensemble(ensemble(execution, **members)).errors
     assert error.path == f"allocations.a.{where}"
     assert said in error.message

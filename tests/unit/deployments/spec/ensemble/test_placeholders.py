@@ -12,7 +12,7 @@ def resolved(text: str, folder: Path, **environ: str) -> str:
     return resolve_text(text, folder, environ)
 
 
-def test_placeholders_of_every_kind(tmp_path):
+def test_every_kind_of_placeholder_is_resolved(tmp_path):
     (tmp_path / "tag").write_text("1.2\n")
     text = (
         "a: ${A}\nb: 'x-${env:A|upper}-${file:tag}' # ${A} stays\nc: ${NONE:-fall back}\nd: $${A}\ne: ${N}\n"
@@ -28,7 +28,7 @@ def test_placeholders_keep_lines_and_wide_characters(tmp_path):
     assert found == 'a: "😀 €"\ns: "one\\n€\\n"\n\n\nb: "€"\n'
 
 
-def test_placeholders_lead_on_but_not_round(tmp_path):
+def test_nested_placeholders_resolve_and_cycles_are_refused(tmp_path):
     assert resolved("a: ${A}", tmp_path, A="${B}", B="b") == 'a: "b"'
     with pytest.raises(Refusal, match="cycle"):
         resolved("a: ${A}", tmp_path, A="${B}", B="${A}")

@@ -89,7 +89,7 @@ def documents(draw):
 
 @given(documents())
 @settings(max_examples=examples(100))
-def test_document_round_trip(document):
+def test_ensemble_survives_a_document_round_trip(document):
     parsed = parse_ensemble_document(document)
     assert parsed.errors == ()
     ensemble = parsed.require_ensemble()
@@ -103,7 +103,7 @@ def test_document_round_trip(document):
 
 @given(documents())
 @settings(max_examples=examples(50))
-def test_levels_rise_along_dependencies(document):
+def test_start_level_is_one_above_that_of_the_dependencies(document):
     ensemble = parse_ensemble_document(document).require_ensemble()
     found = compute_start_levels(ensemble)
     for name, spec in ensemble.allocations.items():
@@ -111,7 +111,7 @@ def test_levels_rise_along_dependencies(document):
 
 
 @given(st.dictionaries(st.integers(0, 8).map(str), st.sets(st.integers(0, 8).map(str)), max_size=9))
-def test_levels_or_a_true_cycle(graph):
+def test_any_dependency_graph_gives_start_levels_or_a_real_cycle(graph):
     try:
         found = compute_graph_levels(graph)
     except DependencyCycleError as cycle:
@@ -132,7 +132,7 @@ def test_quantities_are_exact_and_rounded_up(value, unit, blank):
 
 
 @given(st.integers(1, 10**6), st.integers(0, 59), st.integers(0, 59))
-def test_durations(hours, minutes, seconds):
+def test_durations_are_parsed_exactly(hours, minutes, seconds):
     assert (
         units.parse_duration_ns(f"{hours}h{minutes}m{seconds}s")
         == (hours * 3600 + minutes * 60 + seconds) * 10**9
@@ -140,12 +140,12 @@ def test_durations(hours, minutes, seconds):
 
 
 @pytest.mark.parametrize("text", ["", "s", "1", "1x", "1s 2", "-1s", "9" * 70 + "s"])
-def test_bad_durations(text):
+def test_invalid_durations_are_refused(text):
     with pytest.raises(units.InvalidQuantityError):
         units.parse_duration_ns(text)
 
 
-def test_clocks_and_centicores():
+def test_clock_speeds_and_cores_are_parsed_exactly():
     assert units.parse_quantity("2.4", units.CLOCKS, units.GHZ) == 2_400_000_000
     assert units.parse_quantity("800 MHz", units.CLOCKS, units.GHZ) == 800_000_000
     assert units.to_centicores(Decimal("0.001")) == 1

@@ -215,22 +215,22 @@ SECOND = BASE["allocations"]["a"]
         ),
     ],
 )
-def test_each_rule_is_refused_at_its_place(path, value, where, said):
+def test_each_rule_violation_is_reported_at_its_path(path, value, where, said):
     found = errors_of(changed(path, value))
     assert any(at == where and said in message for at, message in found), found
 
 
-def test_the_base_is_valid():
+def test_base_ensemble_of_these_tests_is_valid():
     assert errors_of(BASE) == []
 
 
 @pytest.mark.parametrize("name", ["under_score", "dotted.name", "-x", "x-", "a" * 64, "ä", ""])
-def test_names_of_allocations(name):
+def test_invalid_allocation_names_are_refused(name):
     document = {"allocations": {name: SECOND}, "nodes": {"n": {"allocations": [name or "x"]}}}
     assert any("no name for an allocation" in message for _, message in errors_of(document))
 
 
-def test_names_that_differ_in_case_only_and_equal_dns_names():
+def test_names_differing_only_in_case_and_duplicate_dns_names_are_refused():
     document = {
         "allocations": {"web": SECOND, "Web": SECOND},
         "nodes": {"n": {"allocations": ["web", "Web"]}},
@@ -240,7 +240,7 @@ def test_names_that_differ_in_case_only_and_equal_dns_names():
     assert any("duplicate dns_name" in message for message in messages)
 
 
-def test_cycle_names_its_members():
+def test_dependency_cycle_error_lists_its_allocations():
     document = {
         "allocations": {
             name: SECOND | {"depends_on": [on]} for name, on in (("a", "b"), ("b", "c"), ("c", "a"))
@@ -252,7 +252,7 @@ def test_cycle_names_its_members():
     assert "a -> b -> c -> a" in message
 
 
-def test_dependencies_stay_on_one_node():
+def test_dependency_on_another_ensemble_node_is_refused():
     document = {
         "allocations": {"a": SECOND, "b": SECOND | {"depends_on": ["a"]}},
         "nodes": {"n": {"allocations": ["a"]}, "m": {"allocations": ["b"]}},
@@ -284,11 +284,11 @@ def test_processes_need_a_command_and_have_no_ports():
         ("http://[::1]:5/x?y", 5, HealthEndpoint(5, "/x?y", "[::1]:5")),
     ],
 )
-def test_endpoints_of_the_allocation_itself(endpoint, port, expected):
+def test_health_endpoint_must_address_the_allocation_itself(endpoint, port, expected):
     assert parse_http_endpoint(endpoint, port, list_own_host_names("a", "web")) == expected
 
 
-def test_health_and_lifetime_are_typed_and_left_out_of_documents_without_them():
+def test_health_restart_and_runtime_fields_are_typed_and_omitted_when_unset():
     document = changed(H, {"type": "http", "endpoint": "/", "status": 204, "timeout": "2s", "retries": 5})
     document["allocations"]["a"] |= {"restart": {"max": 2, "backoff": "0s"}, "max_runtime": "1d"}
     document["max_runtime"] = "90m"
@@ -314,7 +314,7 @@ def test_health_and_lifetime_are_typed_and_left_out_of_documents_without_them():
         ("unless-stopped", "stay_down", "stay_down"),
     ],
 )
-def test_dockers_word_for_restarting_is_acted_on(policy, own, expected):
+def test_docker_restart_policy_maps_to_failure_recovery(policy, own, expected):
     document = changed(f"{A}/execution/restart_policy", policy)
     if own:
         document["allocations"]["a"]["failure_recovery"] = own
@@ -323,7 +323,7 @@ def test_dockers_word_for_restarting_is_acted_on(policy, own, expected):
     )
 
 
-def test_a_restart_that_nothing_asks_for_is_warned_of():
+def test_restart_settings_with_stay_down_give_a_warning():
     document = changed(f"{A}/restart", {"max": 3})
     (warning,) = parse_ensemble(json.dumps(document)).warnings
     assert "stay_down" in warning.message
@@ -331,7 +331,7 @@ def test_a_restart_that_nothing_asks_for_is_warned_of():
     assert parse_ensemble(json.dumps(document)).warnings == ()
 
 
-def test_members_of_another_kind_of_check_are_named():
+def test_fields_of_another_health_check_type_give_a_warning():
     parsed = parse_ensemble(
         json.dumps(changed(H, {"type": "tcp", "port": 1, "endpoint": "/", "status": 200}))
     )
@@ -352,7 +352,7 @@ def test_unknown_execution_members_are_passed_through_with_a_warning():
     assert "`cmd`" in warning.hint
 
 
-def test_older_forms_are_accepted_and_named():
+def test_deprecated_forms_are_accepted_with_warnings():
     document = changed("nodes/n/location", {"accept": [{"region": "Europe"}]})
     document["allocations"]["a"] |= {"dnsname": "x", "health_check": {"type": "command", "exec": ["true"]}}
     document["allocations"]["a"]["resources"]["cpu"] = {"cores": "2"}
@@ -377,7 +377,7 @@ def test_older_forms_are_accepted_and_named():
     assert len(parsed.warnings) == 6
 
 
-def test_templates_of_resources_and_volumes():
+def test_resource_and_volume_templates_are_expanded():
     document = changed(R, {"name": "small", "ram": {"size": "2GiB"}})
     document["resources"] = {
         "small": {"cpu": {"cores": 0.25}, "ram": {"size": 1, "type": "x"}, "disk": {"size": 1}}
@@ -392,7 +392,7 @@ def test_templates_of_resources_and_volumes():
     assert (own.type, own.src, own.read_only) == ("local", "own", False)
 
 
-def test_defaults():
+def test_omitted_fields_get_their_defaults():
     ensemble = parse_ensemble(json.dumps(BASE)).require_ensemble()
     spec, node = ensemble.allocations["a"], ensemble.nodes["n"]
     assert (spec.dns_name, spec.failure_recovery, node.failure_recovery) == ("a", "stay_down", "stay_down")
@@ -418,7 +418,7 @@ def test_server_refuses_placeholders_and_takes_literals():
 
 
 @pytest.mark.parametrize("mark", ["{$contract}", "{{ name }}", "{{name}}"])
-def test_a_mark_is_named_in_the_place_of_a_value_and_is_text_in_quotes(mark):
+def test_unfilled_template_mark_is_an_error_unless_quoted(mark):
     text = json.dumps(changed("metadata", {"k": mark}))
     assert parse_ensemble(text).require_ensemble().metadata["k"] == mark
     (error,) = parse_ensemble(text.replace(f'"{mark}"', mark)).errors
@@ -431,7 +431,7 @@ def test_go_templates_in_commands_are_left_alone():
     assert parsed.require_ensemble().allocations["a"].workload.document()["cmd"] == words
 
 
-def test_manifest_of_an_allocation():
+def test_allocation_manifest_has_id_dns_name_and_ports():
     spec = parse_ensemble(json.dumps(BASE)).require_ensemble().allocations["a"]
     manifest = build_allocation_manifest(
         id=format_allocation_id("e", "n", "a"),
@@ -458,7 +458,7 @@ def test_manifest_of_an_allocation():
         ("process", "discovery.type", False),
     ],
 )
-def test_a_container_takes_names_of_variables_that_a_shell_does_not(executor, name, valid):
+def test_container_accepts_variable_names_that_a_shell_would_reject(executor, name, valid):
     execution = {"type": executor, "cmd": ["true"], "environment": [f"{name}=1"]}
     execution |= {"image": "app"} if executor == "docker" else {}
     tree = world.ensemble({"web": world.allocation(executor=executor, execution=execution)})

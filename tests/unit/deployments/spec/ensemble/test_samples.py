@@ -127,7 +127,7 @@ def test_document_reads_back_as_the_same_ensemble(name):
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "examples").glob("*.yaml")), ids=lambda path: path.stem)
-def test_our_examples_are_valid_without_warnings_and_say_what_they_show(path):
+def test_bundled_examples_are_valid_without_warnings_and_begin_with_a_comment(path):
     text = path.read_text()
     assert text.startswith("# ")
     parsed = parse_ensemble(PLACEHOLDER.sub(UNPACKED, text))

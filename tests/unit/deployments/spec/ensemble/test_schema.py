@@ -26,7 +26,7 @@ PAGE = (HOME / "docs/reference/ensemble-fields.md").read_text()
 SCHEMA = ensemble_schema()
 
 
-def test_schema_is_a_schema():
+def test_ensemble_schema_is_a_valid_json_schema():
     jsonschema.Draft202012Validator.check_schema(SCHEMA)
 
 
@@ -53,7 +53,7 @@ def names_in(cell: str) -> list[str]:
         ("nodes", model.NodeSpec.build_schema()),
     ],
 )
-def test_the_page_lists_each_member_with_its_words_and_default(heading, schema):
+def test_manual_lists_each_field_with_its_values_and_default(heading, schema):
     rows = {name: row for row in table_of_the_page(heading) for name in names_in(row[0])}
     assert rows.keys() - ROOT_SHAPE.quiet.keys() == schema["properties"].keys()
     for name, member in schema["properties"].items():
@@ -63,7 +63,7 @@ def test_the_page_lists_each_member_with_its_words_and_default(heading, schema):
         assert not member.get("default") or str(member["default"]).lower() in rows[name][-1].lower(), name
 
 
-def test_the_page_lists_each_member_of_resources():
+def test_manual_lists_each_resource_field():
     parts = {
         "cpu": resources.CPU,
         "ram": resources.RAM,
@@ -76,7 +76,7 @@ def test_the_page_lists_each_member_of_resources():
         )
 
 
-def test_the_page_lists_the_members_of_each_execution():
+def test_manual_lists_the_fields_of_each_executor():
     rows = {
         name: set(names_in(row[1]))
         for row in table_of_the_page("Fields by executor")
@@ -95,7 +95,7 @@ def test_schema_accepts_the_examples(path):
     jsonschema.validate(tree_to_json(root), SCHEMA)
 
 
-def test_the_help_of_the_editor_names_every_key_and_inserts_what_is_valid():
+def test_editor_help_covers_every_key_and_inserts_valid_snippets():
     groups = {
         group.name.split(":")[0]: {key.name: key for key in group.keys} for group in list_keyword_groups()
     }

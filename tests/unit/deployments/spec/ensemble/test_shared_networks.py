@@ -19,7 +19,7 @@ def allocation(mode: str = "", **more: Any) -> dict[str, Any]:
     return world.allocation("service", executor="docker", execution=execution) | more
 
 
-def test_it_starts_after_the_other_and_restarts_with_it() -> None:
+def test_allocation_starts_after_its_network_owner_and_restarts_with_it() -> None:
     tree = world.ensemble(
         {"fetch": allocation("service:vpn"), "vpn": allocation(failure_recovery="one_for_one")}
     )
@@ -49,7 +49,7 @@ def test_it_starts_after_the_other_and_restarts_with_it() -> None:
         ),
     ],
 )
-def test_a_network_that_cannot_be_shared(changes: dict[str, Any], path: str) -> None:
+def test_invalid_network_sharing_is_refused_at_its_path(changes: dict[str, Any], path: str) -> None:
     tree = world.ensemble({"fetch": allocation("service:vpn"), "vpn": allocation()} | changes)
     assert [error.path for error in parse_ensemble_document(tree).errors] == [path]
 

@@ -38,14 +38,14 @@ def parsed(**members: Any) -> EnsembleParseResult:
     return parse_ensemble_document(world.ensemble({"web": world.allocation("service", **members)}))
 
 
-def test_the_members_survive_the_way_to_another_site() -> None:
+def test_update_and_rollback_settings_survive_serialization() -> None:
     ensemble = parsed(update=WRITTEN, rollback={}, copy_of="shop").require_ensemble()
     web = ensemble.allocations["web"]
     assert (web.update, web.rollback, web.service) == (READ, RollbackSpec(failure_action="pause"), "shop")
     assert parse_ensemble_document(serialize_ensemble(ensemble)).ensemble == ensemble
 
 
-def test_an_earlier_release_gets_none_of_them() -> None:
+def test_earlier_release_gets_no_update_or_rollback_settings() -> None:
     ensemble = parsed(update=WRITTEN, rollback={}, copy_of="shop").require_ensemble()
     assert downgrade_for_release(ensemble, "0.2.0") == parsed().require_ensemble()
 
@@ -61,12 +61,12 @@ def test_an_earlier_release_gets_none_of_them() -> None:
         ("rollback", "failure_action", "rollback"),
     ],
 )
-def test_a_wrong_value_is_named(key: str, member: str, value: object) -> None:
+def test_invalid_update_value_is_reported_at_its_path(key: str, member: str, value: object) -> None:
     (error,) = parsed(**{key: {member: value}}).errors
     assert error.path == f"allocations.web.{key}.{member}"
 
 
-def test_a_compose_file_says_the_same() -> None:
+def test_compose_update_and_rollback_config_is_translated() -> None:
     done = translate_compose(COMPOSE % WRITTEN)
     assert done.ensemble is not None and not done.not_carried
     assert {(one.copy_of, one.update, one.rollback) for one in done.ensemble.allocations.values()} == {
@@ -74,12 +74,12 @@ def test_a_compose_file_says_the_same() -> None:
     }
 
 
-def test_a_compose_file_without_a_failure_action_goes_back() -> None:
+def test_compose_update_without_a_failure_action_defaults_to_rollback() -> None:
     ensemble = translate_compose(COMPOSE % "{delay: 0s}").ensemble
     assert ensemble is not None and ensemble.allocations["web-1"].update == UpdateSpec()
 
 
 @pytest.mark.parametrize("config", ["{order: first}", "{paralelism: 2}"])
-def test_a_mistake_in_a_compose_file_is_refused(config: str) -> None:
+def test_invalid_compose_update_config_is_refused_with_its_line(config: str) -> None:
     error, *_ = translate_compose(COMPOSE % config).errors
     assert error.path.startswith("services.web") and error.line

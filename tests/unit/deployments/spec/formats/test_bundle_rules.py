@@ -47,7 +47,7 @@ def file(path: bytes, size: int = 0) -> BundleEntry:
 
 
 @given(PATHS, st.integers(0, 0o777), st.integers(0, 3 * BUNDLE_CHUNK_BYTES))
-def test_an_entry_survives_as_a_line(path: bytes, mode: int, size: int) -> None:
+def test_bundle_entry_survives_a_json_line_round_trip(path: bytes, mode: int, size: int) -> None:
     entry = replace(file(path, size), mode=mode)
     line = entry.to_json_line()
     assert line.count(b"\n") == 1 and line.isascii()
@@ -55,7 +55,7 @@ def test_an_entry_survives_as_a_line(path: bytes, mode: int, size: int) -> None:
 
 
 @pytest.mark.parametrize("name", ["ë".encode(), b"a\nb", b"\xff\xfe", "😀".encode(), b'"\\', b"\xed\xb2\x80"])
-def test_names_are_bytes(name: bytes) -> None:
+def test_file_names_round_trip_as_raw_bytes(name: bytes) -> None:
     assert BundleEntry.parse(file(name).to_json_line()).path == name
     link = BundleEntry(b"to", LINK, to=name)
     assert BundleEntry.parse(link.to_json_line()) == link
@@ -84,7 +84,7 @@ def test_a_link_cannot_leave_through_another_one() -> None:
 
 
 @given(st.lists(PATHS, max_size=12))
-def test_folders_come_before_their_content_and_no_path_twice(paths: list[bytes]) -> None:
+def test_entries_must_be_sorted_with_folders_first_and_no_duplicates(paths: list[bytes]) -> None:
     files = {path: file(path) for path in paths}
     folders = {
         b"/".join(path.split(b"/")[:depth]) for path in paths for depth in range(1, path.count(b"/") + 1)
@@ -98,38 +98,38 @@ def test_folders_come_before_their_content_and_no_path_twice(paths: list[bytes])
             list(validate_entry_stream([TOP, *entries, entries[-1]], **ROOM))
 
 
-def test_the_folder_itself_comes_first() -> None:
+def test_root_folder_must_be_the_first_entry() -> None:
     with pytest.raises(InvalidBundleError, match="before the folder"):
         list(validate_entry_stream([BundleEntry(b"x", LINK, to=b"y"), TOP], **ROOM))
 
 
-def test_nothing_is_written_through_a_link() -> None:
+def test_entry_below_a_symlink_is_refused() -> None:
     link = BundleEntry(b"a", LINK, to=b"b")
     with pytest.raises(InvalidBundleError, match="lies in no folder"):
         list(validate_entry_stream([TOP, link, file(b"a/passwd")], **ROOM))
 
 
-def test_what_is_too_much_is_named() -> None:
+def test_exceeded_file_or_byte_limit_is_named_in_the_error() -> None:
     with pytest.raises(InvalidBundleError, match="more than 2 files"):
         list(validate_entry_stream([TOP, file(b"a"), file(b"b")], most=2, most_bytes=9))
     with pytest.raises(InvalidBundleError, match="more than 9 bytes"):
         list(validate_entry_stream([TOP, file(b"a", 10)], most=2, most_bytes=9))
 
 
-def test_a_single_file_is_alone() -> None:
+def test_single_file_bundle_has_no_other_entries() -> None:
     assert list(validate_entry_stream([file(b"a")], **ROOM)) == [file(b"a")]
     with pytest.raises(InvalidBundleError):
         list(validate_entry_stream([file(b"a"), file(b"b")], **ROOM))
 
 
 @given(st.lists(st.binary(max_size=30), max_size=9), st.integers(1, 50))
-def test_lines_survive_any_cut(texts: list[bytes], cut: int) -> None:
+def test_lines_are_reassembled_from_arbitrary_chunks(texts: list[bytes], cut: int) -> None:
     texts = [text.replace(b"\n", b"") for text in texts]
     whole = b"".join(text + b"\n" for text in texts)
     assert list(split_into_lines(whole[at : at + cut] for at in range(0, len(whole), cut))) == texts
 
 
-def test_a_bundle_is_read_part_by_part_and_must_match() -> None:
+def test_bundle_is_read_in_chunks_and_must_match_its_digest() -> None:
     entries = [TOP, *(file(b"%05d" % number, number) for number in range(1, 5_000))]
     parts = {
         compute_chunk_digest(part): part
@@ -147,7 +147,7 @@ def test_a_bundle_is_read_part_by_part_and_must_match() -> None:
 
 
 @given(st.lists(st.binary(max_size=300), max_size=5), st.integers(1, 9))
-def test_parts_survive_in_one_body_and_a_cut_is_seen(parts: list[bytes], cut: int) -> None:
+def test_chunk_frames_round_trip_and_truncation_is_detected(parts: list[bytes], cut: int) -> None:
     body = encode_chunk_frames(parts)
     assert decode_chunk_frames(body) == parts
     if parts:
@@ -156,7 +156,7 @@ def test_parts_survive_in_one_body_and_a_cut_is_seen(parts: list[bytes], cut: in
 
 
 @given(st.lists(st.integers(0, BUNDLE_CHUNK_BYTES), max_size=30))
-def test_each_group_of_parts_fits_into_a_message(sizes: list[int]) -> None:
+def test_each_group_of_chunks_fits_into_a_message(sizes: list[int]) -> None:
     named = [(str(number), size) for number, size in enumerate(sizes)]
     groups = list(batch_chunk_digests(named))
     assert [name for group in groups for name in group] == [name for name, _ in named]
@@ -168,7 +168,7 @@ def test_each_group_of_parts_fits_into_a_message(sizes: list[int]) -> None:
 @pytest.mark.parametrize(
     "line", [b"", b"[]", b"null", b'{"path": "a"}', b'{"path": 1, "type": "file"}', b"\xff"]
 )
-def test_what_is_no_entry_is_refused(line: bytes) -> None:
+def test_malformed_entry_or_bundle_is_refused(line: bytes) -> None:
     with pytest.raises(InvalidBundleError):
         BundleEntry.parse(line)
     with pytest.raises(InvalidBundleError):

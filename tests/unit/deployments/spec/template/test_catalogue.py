@@ -75,7 +75,7 @@ def passwords() -> list[bytes]:
 
 
 @pytest.mark.parametrize("place", ["", "#main:templates/compose"])
-def test_no_commit_of_a_catalogue_replaces_a_template_of_ours(add, place: str) -> None:
+def test_catalogue_cannot_replace_a_built_in_template(add, place: str) -> None:
     source = add({"container.yaml": "a: 1", "container.form.json": '{"fields": {}}'}, place)
     assert source.templates == ("apps/greedy", "apps/minio", "apps/notes")
     assert source.wrong == ("old: withdrawn by the catalogue",)
@@ -92,7 +92,7 @@ def test_another_repository_cannot_take_the_name_of_a_catalogue(add, tmp_path: P
         )
 
 
-def test_a_message_is_a_default_only_in_the_folder_of_coolify(add) -> None:
+def test_required_variable_message_is_a_default_only_for_coolify_templates(add) -> None:
     text = "services:\n  a: {image: a, environment: ['A=${DB_PASSWORD:?must be set}']}\n"
     ada = person()
     add({"templates/compose/db.yaml": text})
@@ -121,7 +121,7 @@ def test_each_name_and_each_person_has_a_password_and_a_private_address() -> Non
         assert not any(password.decode() in deployment.source for password in passwords())
 
 
-def test_a_text_whose_address_somebody_else_has_taken_leaves_nothing() -> None:
+def test_submission_with_a_taken_web_address_creates_nothing() -> None:
     ada, bob = person(), person("bob")
     text = text_for(bob)
     ada.post(NEW, FORM)
@@ -139,7 +139,7 @@ def test_two_deployments_of_one_name_cannot_share_an_address(add) -> None:
     assert (passwords(), WebAddress.objects.count()) == (before, 1)
 
 
-def test_an_address_follows_the_domain_of_the_site_and_then_its_own(settings) -> None:
+def test_web_address_uses_the_site_domain_and_later_its_own_domain(settings) -> None:
     settings.DMS_PUBLIC_URL, settings.DMS_APPS_DOMAIN = "https://dms.example.org", "apps.example.org"
     ada = person()
     call(ada, "new", Ensemble=text_for(ada))
@@ -148,7 +148,7 @@ def test_an_address_follows_the_domain_of_the_site_and_then_its_own(settings) ->
     assert '=https://notes.example"' in text_for(ada, update=True)
 
 
-def test_a_newer_commit_keeps_values_and_passwords_and_brings_new_ones(add) -> None:
+def test_newer_catalogue_commit_keeps_values_and_passwords_and_adds_new_ones(add) -> None:
     ada = person()
     ada.post(NEW, FORM | {"field-GREETING": "ahoy"})
     key, before = Deployment.objects.get().pk, passwords()
@@ -165,7 +165,7 @@ def test_a_newer_commit_keeps_values_and_passwords_and_brings_new_ones(add) -> N
     assert [kept] == before and jwt.decode(token, signer, ["HS256"])["role"] == "anon"
 
 
-def test_a_typed_value_outlasts_its_default_until_it_is_emptied(add) -> None:
+def test_entered_value_overrides_the_default_until_it_is_cleared(add) -> None:
     ada = person()
     call(ada, "new", Ensemble=text_for(ada, EDITION="first"))
     key = Deployment.objects.get().pk
@@ -177,13 +177,13 @@ def test_a_typed_value_outlasts_its_default_until_it_is_emptied(add) -> None:
     assert "EDITION=second" in text_for(ada, update=True, EDITION="")
 
 
-def test_an_update_takes_no_values_that_were_written_into_the_first_line() -> None:
+def test_update_rejects_values_injected_into_the_header_line() -> None:
     ada = person()
     call(ada, "new", Ensemble=text_for(ada, GREETING="ahoy").replace("ahoy", "${secret:MINE}", 1))
     assert "not one of the template" in call(ada, "plan/template", 422, Name="notes", Update=True)["detail"]
 
 
-def test_an_allowance_and_an_obstacle_are_told_before_deploy() -> None:
+def test_required_allowances_and_obstacles_are_shown_before_deploying() -> None:
     ada = person()
     listed = call(ada, "list/templates", Group="other")["Templates"]
     assert [(row["Allowances"], "MINE" in row["Obstacle"]) for row in listed] == [
@@ -196,7 +196,7 @@ def test_an_allowance_and_an_obstacle_are_told_before_deploy() -> None:
     assert not Deployment.objects.exists()
 
 
-def test_the_words_and_the_logo_of_a_catalogue_stay_inert() -> None:
+def test_catalogue_text_is_escaped_and_its_logo_is_sandboxed() -> None:
     ada = person()
     for page in (ada.get(GALLERY, {"q": "DIARY keeps"}).text, ada.get(NEW, {"template": "apps/notes"}).text):
         assert "&lt;b&gt;notes" in page and "<b>notes" not in page and "javascript:" not in page
@@ -206,7 +206,7 @@ def test_the_words_and_the_logo_of_a_catalogue_stay_inert() -> None:
         assert ada.get(GALLERY + path).status_code in (400, 404)
 
 
-def test_no_list_reads_the_files_of_a_catalogue(add) -> None:
+def test_listing_templates_does_not_read_catalogue_files(add) -> None:
     add({f"templates/compose/app{number}.yaml": NOTES for number in range(60)})
     ada = person()
     scan_template_variables.cache_clear()
@@ -276,7 +276,7 @@ def test_the_gallery_merges_groups_and_programs_still_filter_by_the_declared_one
     assert [row["Group"] for row in call(ada, "list/templates", Group="mail")["Templates"]] == ["mail"]
 
 
-def test_a_chosen_size_survives_an_update() -> None:
+def test_chosen_size_survives_an_update() -> None:
     ada = person()
     assert 'id="size-small"' in ada.get(NEW, {"template": "apps/notes"}).text
     assert "512MiB" in text_for(ada)

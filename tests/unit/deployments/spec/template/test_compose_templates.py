@@ -112,7 +112,7 @@ def test_services_share_a_password_and_a_default_and_get_no_others() -> None:
     assert variables_of(ensemble, "db") == {"SERVICE_PASSWORD_DB": "<PASSWORD_DB>", "NAME": "rows"}
 
 
-def test_another_name_template_or_catalogue_has_other_secrets() -> None:
+def test_generated_secrets_differ_per_name_template_and_catalogue() -> None:
     text = compose(web={"environment": ["SERVICE_PASSWORD_DB"]})
     variants = [{}, {"name": "second"}, {"stem": "other", "name": "app"}, {"catalogue": "other"}]
     assert (
@@ -152,7 +152,7 @@ def test_an_address_leads_to_the_service_that_declares_it(
 
 
 @pytest.mark.parametrize("entrypoint", [{}, {"entrypoint": "minio"}])
-def test_a_password_in_a_command_without_entry_point_asks_for_a_program(entrypoint: dict[str, str]) -> None:
+def test_password_in_a_command_without_entrypoint_requires_a_program_name(entrypoint: dict[str, str]) -> None:
     text = compose(web={"command": "server /data --pw $SERVICE_PASSWORD_A", **entrypoint})
     template = build_compose_template("app", text, "apps")
     [note] = render_compose_template(template, template.defaults, lambda *_: {}).differences
@@ -206,11 +206,11 @@ def test_a_generated_password_can_be_a_secret_of_compose() -> None:
         ("configs: {c: {content: key=$SERVICE_PASSWORD_A}}", {"configs": ["c"]}, "a secret cannot be part"),
     ],
 )
-def test_a_template_that_cannot_work_says_why(more: str, web: dict[str, object], said: str) -> None:
+def test_unusable_template_reports_its_obstacle(more: str, web: dict[str, object], said: str) -> None:
     assert said in assess_template(build_compose_template("app", compose(more, web=web), "apps")).obstacle
 
 
-def test_only_a_person_or_the_site_gives_a_template_an_existing_secret() -> None:
+def test_only_users_and_site_templates_can_reference_an_existing_secret() -> None:
     text = compose(web={"environment": ["A=$A", "SERVICE_PASSWORD_B"]})
     assert secrets.list_ensemble_secrets(ensemble_of(text, A="${secret:ONE}", SERVICE_PASSWORD_B="TWO")) == {
         "ONE",
@@ -221,9 +221,7 @@ def test_only_a_person_or_the_site_gives_a_template_an_existing_secret() -> None
     ) == {"ONE"}
 
 
-def test_a_template_gets_nothing_of_the_environment_and_chooses_no_project(
-    monkeypatch, tmp_path: Path
-) -> None:
+def test_template_cannot_read_the_environment_or_choose_its_project(monkeypatch, tmp_path: Path) -> None:
     monkeypatch.setenv("OF_THE_SITE", "hidden")
     (tmp_path / "env").write_text("B=hidden")
     web = {
@@ -246,7 +244,7 @@ def test_a_wrong_value_names_its_field(wrong: dict[str, str]) -> None:
 
 
 @given(first=EXPRESSIONS, second=EXPRESSIONS)
-def test_no_expression_reaches_a_secret_or_a_placeholder(first: str, second: str) -> None:
+def test_no_expression_can_inject_a_secret_or_placeholder(first: str, second: str) -> None:
     try:
         text = text_of(compose(web={"environment": [f"B={first}"], "command": ["echo", f"${{A:-{second}}}"]}))
     except Refusal:
@@ -259,7 +257,7 @@ def test_no_expression_reaches_a_secret_or_a_placeholder(first: str, second: str
 
 
 @given(members=st.dictionaries(st.sampled_from(NAMES), TREES, max_size=3), comment=st.text(max_size=20))
-def test_every_file_gets_a_verdict(members: dict[str, object], comment: str) -> None:
+def test_any_file_is_assessed_without_crashing(members: dict[str, object], comment: str) -> None:
     assert assess_template(build_compose_template("app", compose(web=members), "apps")).obstacle.isprintable()
     assert parse_template_header(f"# slogan: {comment}\n# port: {comment}").slogan.isprintable()
 
@@ -275,7 +273,7 @@ def test_every_variable_that_compose_looks_up_is_found(text: str) -> None:
 @given(
     st.lists(st.lists(st.sampled_from(["'", '"', "$A", "\\", " ", "*", "\n", "@"])).map("".join), max_size=3)
 )
-def test_the_shell_passes_the_same_words(words: list[str]) -> None:
+def test_shell_wrapper_passes_the_same_arguments(words: list[str]) -> None:
     value, variables = "a '$b\" *", dict[str, str]()
     written = [word.replace("@", protect_secret_references("${secret:A}")) for word in words]
     command = wrap_in_shell(["printf", "%s|", "first", *written], variables)
@@ -285,7 +283,7 @@ def test_the_shell_passes_the_same_words(words: list[str]) -> None:
     assert output.split("|")[1:-1] == [word.replace("@", value) for word in words]
 
 
-def test_a_generated_value_has_the_form_that_its_name_says() -> None:
+def test_generated_value_has_the_format_that_its_name_implies() -> None:
     forms = {"PASSWORD": r"\w{32}", "BASE64_128": r"\w{128}", "HEX_64": "[0-9a-f]{64}", "USER": "[a-z]{16}"}
     for kind, form in forms.items():
         assert re.fullmatch(form, generate_secret_value(f"generated.app.{kind}_A", Random(1)))
@@ -302,7 +300,7 @@ def test_a_generated_value_has_the_form_that_its_name_says() -> None:
         ({"mem_limit": "${MEMORY:-100m}"}, {}, ["100MiB", "512MiB"]),
     ],
 )
-def test_services_without_an_amount_share_the_size(web, values, expected) -> None:
+def test_services_without_resource_amounts_share_the_template_size(web, values, expected) -> None:
     allocations = parse_literal_yaml(text_of(compose(web=web, db={}), **values))["allocations"]
     assert [allocations[name]["resources"]["ram"]["size"] for name in ("web", "db")] == expected
     assert allocations["db"]["resources"]["ram"]["limit"] == "offer"

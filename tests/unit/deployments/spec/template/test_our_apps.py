@@ -19,7 +19,7 @@ IMAGES = SERVICES | {"pytorch": {"image": PYTORCH}, "torchrun": {"image": PYTORC
 
 
 @pytest.mark.parametrize("name", sorted(OURS.keys() - {FIRST}))
-def test_a_template_names_the_images_whose_layout_is_tested(name: str) -> None:
+def test_template_defaults_use_the_images_whose_layout_is_tested(name: str) -> None:
     for field, image in IMAGES[name].items():
         assert OURS[name].defaults[field] == image.official
 

@@ -45,7 +45,7 @@ def test_all_files_are_templates() -> None:
     variables=st.lists(st.tuples(st.from_regex(r"\A[A-Z]{1,5}\Z"), TEXT), max_size=3),
     port=st.integers(1, 65_535),
 )
-def test_no_text_changes_the_structure(image, words, variables, port) -> None:
+def test_no_field_text_changes_the_structure_of_the_ensemble(image, words, variables, port) -> None:
     one = ALL["container"]
     lines = [f"{name}={' '.join(value.split())}".strip() for name, value in variables]
     values = complete(one) | {
@@ -93,7 +93,7 @@ def test_volumes_and_results_are_read_back(names, results, folder) -> None:
     assert extract_template_values(one, render_template(one, values)) == values
 
 
-def test_a_text_that_the_form_cannot_show_is_not_read() -> None:
+def test_text_that_the_form_cannot_represent_yields_no_values() -> None:
     one = ALL["container"]
     text = render_template(one, complete(one))
     for other in (
@@ -129,7 +129,7 @@ def test_a_wrong_value_names_its_field(field: str, value: str, said: str) -> Non
     assert refused.value.members == {"field": field}
 
 
-def test_a_template_of_the_site_replaces_ours_and_a_wrong_one_is_left_out(tmp_path: Path) -> None:
+def test_site_template_overrides_a_built_in_one_and_an_invalid_one_is_skipped(tmp_path: Path) -> None:
     folder = tmp_path / "lab"
     folder.mkdir()
     (folder / "container.yaml").write_text("a: {{ a }}\n")
@@ -148,7 +148,7 @@ def test_a_template_of_the_site_replaces_ours_and_a_wrong_one_is_left_out(tmp_pa
             parse_template("x", "", form)
 
 
-def test_marks_without_blanks_and_the_words_of_the_originals_forms_work() -> None:
+def test_marks_without_spaces_and_field_types_of_the_original_dms_work() -> None:
     fields = {
         "public_port": {"label": "Port", "type": "number", "default": 17000, "min": 1024, "max": 65535},
         "size": {

@@ -15,7 +15,7 @@ CASES = ROOT / "tests" / "e2e" / "judge" / "cases"
 
 
 @pytest.mark.parametrize("case", sorted(one.name for one in CASES.iterdir()))
-def test_a_case_of_the_judge_is_read_as_compose_reads_it(case: str, tmp_path: Path) -> None:
+def test_comparison_cases_are_parsed_as_docker_compose_parses_them(case: str, tmp_path: Path) -> None:
     folder = shutil.copytree(CASES / case, tmp_path / case, symlinks=True)
     files = [file for name in ("compose.yaml", "compose.override.yaml") if (file := folder / name).exists()]
     outcome = compared(files, printed(str(require("compose_5")), files))
@@ -33,7 +33,7 @@ def test_a_case_of_the_judge_is_read_as_compose_reads_it(case: str, tmp_path: Pa
         ("usr: a", "user: a", Verdict.REFUSED),
     ],
 )
-def test_the_comparison_tells_differences_apart(
+def test_comparison_with_compose_detects_differences(
     ours: str, theirs: str, verdict: Verdict, tmp_path: Path
 ) -> None:
     file = tmp_path / "compose.yaml"
@@ -41,7 +41,7 @@ def test_the_comparison_tells_differences_apart(
     assert compared([file], f"services: {{web: {{image: a, {theirs}}}}}").verdict == verdict
 
 
-def test_the_cases_of_go_tests_are_their_texts_and_pairs_without_those_for_stress(tmp_path: Path) -> None:
+def test_cases_are_extracted_from_go_tests_except_stress_tests(tmp_path: Path) -> None:
     (tmp_path / "override").mkdir()
     (tmp_path / "override" / "merge_test.go").write_text(
         "func TestOne(t) {\n f(`services: a`, `services: b`, `services: a`, `no file`)\n}\n"

@@ -223,7 +223,7 @@ def translated(folder: Path, general: str, members: dict[str, Any]) -> Translati
 @pytest.mark.parametrize(
     ("general", "name"), [(path, name) for path, (_, members) in MAPS.items() for name in members]
 )
-def test_a_member_is_carried_over_or_listed(folder: Path, general: str, name: str) -> None:
+def test_each_compose_field_is_translated_or_reported(folder: Path, general: str, name: str) -> None:
     least, members = MAPS[general]
     least = BESIDE.get(f"{general}.{name}", least)
     without, done = (translated(folder, general, least | more) for more in ({}, {name: members[name]}))
@@ -254,7 +254,7 @@ def members_of(schema: dict[str, Any], node: Any, general: str) -> Iterator[str]
     yield from members_of(schema, node.get("items"), f"{general}[]")
 
 
-def test_the_walk_has_every_member_that_compose_knows() -> None:
+def test_field_walk_covers_every_field_of_the_compose_schema() -> None:
     """The program of Compose holds the schema by which it checks files."""
     program = Path(require("compose_5")).read_bytes()
     start = program.rindex(b"{", 0, program.index(b'"title": "Compose Specification"'))
@@ -296,7 +296,7 @@ def web(members: str, root: str = "") -> Translation:
         ("healthcheck: {disable: true, later: 1}", "healthcheck.later"),
     ],
 )
-def test_a_value_without_a_counterpart_is_listed_once(members: str, path: str) -> None:
+def test_untranslatable_value_is_reported_once(members: str, path: str) -> None:
     assert [note.path for note in web(members).not_carried] == [f"services.web.{path}"]
 
 
@@ -310,12 +310,12 @@ def test_a_value_without_a_counterpart_is_listed_once(members: str, path: str) -
         ("deploy: {resources: {limits: {pids: 9}}}", "pids_limit", 9),
     ],
 )
-def test_each_form_that_compose_takes_is_read(members: str, key: str, value: object) -> None:
+def test_each_value_form_accepted_by_compose_is_parsed(members: str, key: str, value: object) -> None:
     done = web(members)
     assert done.ensemble and done.ensemble.allocations["web"].workload.document()[key] == value
 
 
-def test_restarting_with_the_owner_of_the_network_is_not_listed() -> None:
+def test_restart_with_the_network_owner_is_not_reported_as_lost() -> None:
     assert not web("network_mode: 'service:db', depends_on: {db: {restart: true}}").not_carried
 
 
@@ -329,7 +329,7 @@ def test_restarting_with_the_owner_of_the_network_is_not_listed() -> None:
         ("command: ping db shop-db-10 other-db-1", []),
     ],
 )
-def test_a_service_has_the_name_of_its_container_if_the_project_uses_it(
+def test_container_name_becomes_an_alias_if_the_project_refers_to_it(
     members: str, aliases: list[str]
 ) -> None:
     done = web(members, "configs: {upstream: {content: 'server shop-db-1;'}}")
@@ -337,25 +337,25 @@ def test_a_service_has_the_name_of_its_container_if_the_project_uses_it(
     assert list(done.ensemble.allocations["db"].workload.document().get("network_aliases", ())) == aliases
 
 
-def test_the_container_name_of_a_copy_is_listed() -> None:
+def test_container_name_of_a_replica_is_reported_with_a_hint() -> None:
     (note,) = web("scale: 2, command: ping shop-web-2").not_carried
     assert (note.path, note.hint) == ("services.web", "write web-2")
 
 
-def test_the_old_form_of_an_external_volume_names_it_and_finds_the_former_data() -> None:
+def test_legacy_external_volume_syntax_names_the_volume_and_finds_earlier_data() -> None:
     done = web("volumes: ['data:/x']", "volumes: {data: {external: {name: shared}}}")
     assert done.ensemble
     (volume,) = done.ensemble.allocations["web"].volumes
     assert (volume.src, volume.formerly) == ("shared", ("shop_data",))
 
 
-def test_gpus_are_asked_for_by_their_number() -> None:
+def test_gpu_count_is_translated() -> None:
     done = web("gpus: [{driver: nvidia, count: 2}]")
     assert done.ensemble and len(done.ensemble.allocations["web"].resources.gpus) == 2
     assert not done.not_carried
 
 
-def test_scale_is_the_number_of_copies() -> None:
+def test_scale_sets_the_number_of_replicas() -> None:
     done = web("scale: 2")
     assert done.ensemble and sorted(done.ensemble.allocations) == ["db", "web-1", "web-2"]
 
@@ -368,5 +368,5 @@ def test_scale_is_the_number_of_copies() -> None:
         ("services.networks.networks.networks.aliases", "services.*.networks.*.aliases"),
     ],
 )
-def test_the_general_form_of_a_path_has_no_names(path: str, general: str) -> None:
+def test_generalized_path_contains_no_service_or_volume_names(path: str, general: str) -> None:
     assert generalize_path(path) == general

@@ -40,11 +40,11 @@ from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_do
         ("A=${J:-{\"a\": {}}}", '{"a": {}}'),
     ],
 )  # fmt: skip
-def test_a_dotenv_value(text: str, value: str) -> None:
+def test_dotenv_value_is_parsed_as_compose_does(text: str, value: str) -> None:
     assert read_dotenv(text, {"X": "1"})["A"] == value
 
 
-def test_a_name_alone_takes_the_callers_value() -> None:
+def test_dotenv_name_without_a_value_takes_it_from_the_environment() -> None:
     assert read_dotenv("X\nY\na.b-c=1\n", {"X": "1"}) == {"X": "1", "a.b-c": "1"}
 
 
@@ -88,7 +88,7 @@ def variables(done: Translation, name: str = "web") -> dict[str, str]:
     return dict(entry.split("=", 1) for entry in params(done, name)["environment"])
 
 
-def test_where_a_variable_comes_from() -> None:
+def test_variable_precedence_follows_compose() -> None:
     """The caller's come first, then later env files; `environment` stands over `env_file`."""
     done = read(
         """
@@ -110,7 +110,7 @@ services:
     assert [problem.path for problem in done.not_carried] == ["services.web.environment.GONE"]
 
 
-def test_folders_and_keys_of_several_lines_come_from_the_dotenv() -> None:
+def test_dotenv_supplies_paths_and_multiline_values() -> None:
     done = read(
         'services: {db: {image: a, env_file: .env, environment: {K: "$KEY"}, volumes: ["${PLACE}:/data"]}}',
         {".env": 'ROOT=/srv/shop\nPLACE=${ROOT}/db\nKEY="-- begin\nabc\n-- end"\nAFTER=yes\n'},
@@ -126,7 +126,7 @@ def test_folders_and_keys_of_several_lines_come_from_the_dotenv() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_files_from_windows_mean_the_same(encoding: str) -> None:
+def test_files_saved_on_windows_are_parsed_the_same(encoding: str) -> None:
     text = "services:\r\n  web:\r\n    image: a\r\n    environment:\r\n    - N=${N}\r\n    - M=$M\r\n"
     done = translate_compose(
         text.encode(encoding), contents={".env": "N=é ü\r\nM=2\r\n".encode(encoding)}.get, environ={}
@@ -143,7 +143,7 @@ def test_files_from_windows_mean_the_same(encoding: str) -> None:
         ({"more.yml": "services:\n  web:\n   image: [\n"}, ("more.yml", 4), "not YAML"),
     ],
 )
-def test_what_is_wrong_with_another_file_names_the_file_and_the_line(
+def test_error_in_another_file_names_that_file_and_line(
     files: dict[str, str | bytes], place: tuple[str, int], said: str
 ) -> None:
     more = [("more.yml", files["more.yml"])] if "more.yml" in files else []
@@ -167,7 +167,7 @@ volumes: {data: {}, logs: {}, other: {}}
 """
 
 
-def test_a_later_file_changes_what_it_names() -> None:
+def test_override_file_changes_only_the_fields_it_names() -> None:
     over = """
 services:
   web:
@@ -190,7 +190,7 @@ services:
     assert [port.public for port in done.ensemble.nodes["node1"].ports] == [20001, 20002]  # type: ignore[union-attr]
 
 
-def test_a_later_file_takes_away_and_replaces() -> None:
+def test_override_file_can_remove_and_replace_values() -> None:
     over = """
 services:
   web: {ports: !reset [], environment: !override {C: "3"}, depends_on: !reset null}
@@ -209,7 +209,7 @@ def test_two_forms_that_cannot_be_merged_are_refused() -> None:
     ]
 
 
-def test_a_service_extends_one_with_all_that_it_needs() -> None:
+def test_extends_inherits_fields_and_dependencies() -> None:
     done = read(
         """
 services:
@@ -258,7 +258,7 @@ def test_files_that_include_each_other_are_refused() -> None:
     assert "circle" in done.errors[0].message
 
 
-def test_the_projects_name() -> None:
+def test_project_name_comes_from_variable_then_name_field_then_folder() -> None:
     """COMPOSE_PROJECT_NAME, also in `.env`, then `name`, then the folder."""
 
     def prefix(text: str, **options: Any) -> str:
@@ -274,7 +274,7 @@ def test_the_projects_name() -> None:
 @pytest.mark.parametrize(
     "name", ["test", "dns", "command", "build", "labels", "networks", "logging", "ulimits"]
 )
-def test_a_service_that_is_called_like_a_member_is_merged_like_any_other(name: str) -> None:
+def test_service_named_like_a_compose_field_is_merged_normally(name: str) -> None:
     base = "services: {NAME: {image: a, command: [x], environment: {A: b}, volumes: ['NAME:/x']}}\nvolumes: {NAME: }"
     over = "services: {NAME: {image: b, environment: {C: d}}}\nvolumes: {NAME: {name: kept}}"
     done = read(base.replace("NAME", name), more=[("over.yml", over.replace("NAME", name))])
@@ -305,7 +305,7 @@ def test_a_later_file_may_be_empty() -> None:
         ("name: named\n", {"COMPOSE_PROJECT_NAME": "given"}, "given"),
     ],
 )
-def test_the_projects_name_is_a_variable(head: str, environ: dict[str, str], name: str) -> None:
+def test_project_name_is_available_as_a_variable(head: str, environ: dict[str, str], name: str) -> None:
     text = "services: {web: {image: a, env_file: e, environment: [A=$COMPOSE_PROJECT_NAME, COMPOSE_PROJECT_NAME]}}"
     done = read(head + text, {"e": "B=${COMPOSE_PROJECT_NAME}"}, environ=environ)
     assert variables(done) == {"A": name, "B": name, "COMPOSE_PROJECT_NAME": name}
@@ -338,7 +338,7 @@ def test_a_service_extends_an_included_one() -> None:
         ("1234567.5", "1234567.5", "1.2345675e+06"),
     ],
 )
-def test_a_number_that_compose_prints_differently_is_listed(
+def test_number_that_compose_would_format_differently_is_reported(
     written: str, ours: str, theirs: str | None
 ) -> None:
     done = read(f"services: {{web: {{image: a, environment: {{A: {written}}}}}}}")

@@ -122,13 +122,13 @@ def table(heading: str) -> dict[str, str]:
     return found
 
 
-def test_the_page_has_a_row_for_every_member() -> None:
+def test_manual_has_a_row_for_every_compose_field() -> None:
     assert table("Service fields").keys() == compose_fields.SERVICE == SERVICE.keys()
     assert table("Top-level fields").keys() == compose_fields.ROOT
 
 
 @pytest.mark.parametrize(("name", "said"), table("Service fields").items())
-def test_the_page_says_what_becomes_of_a_member(name: str, said: str) -> None:
+def test_manual_matches_how_each_compose_field_is_translated(name: str, said: str) -> None:
     document = {
         "services": {
             "web": {"image": "a"} | {name: SERVICE[name]},
@@ -156,14 +156,14 @@ def test_the_page_says_what_becomes_of_a_member(name: str, said: str) -> None:
 # The judge needs no GPU, names each project itself, and compares one container of a service. On old engines, Compose
 # sets no hardware address.
 HELD_BY = {
-    "file name": "unit/deployments/spec/translate/test_compose_project.py::test_the_projects_name",
+    "file name": "unit/deployments/spec/translate/test_compose_project.py::test_project_name_comes_from_variable_then_name_field_then_folder",
     "mac_address": "unit/workers/executors/test_docker_options.py::test_harmless_options_need_no_allowance",
-    "gpus": "unit/deployments/spec/translate/test_compose_members.py::test_gpus_are_asked_for_by_their_number",
-    "scale": "unit/deployments/spec/translate/test_compose_members.py::test_scale_is_the_number_of_copies",
+    "gpus": "unit/deployments/spec/translate/test_compose_members.py::test_gpu_count_is_translated",
+    "scale": "unit/deployments/spec/translate/test_compose_members.py::test_scale_sets_the_number_of_replicas",
 }
 
 
-def test_the_judge_has_seen_every_member_that_is_called_the_same() -> None:
+def test_every_field_documented_as_identical_is_compared_with_compose_or_tested() -> None:
     seen: set[str] = set()
     for file in (ROOT / "tests" / "e2e" / "judge" / "cases").glob("*/*.yaml"):
         # This loader takes `!reset` as it takes any tag, and leaves `<<` as a key.
@@ -187,6 +187,6 @@ def test_the_judge_has_seen_every_member_that_is_called_the_same() -> None:
         ("web: {image: a}", "services", "write `services:` in the first line"),
     ],
 )
-def test_a_misspelt_member_gets_a_suggestion(text: str, path: str, hint: str) -> None:
+def test_misspelt_field_gets_a_suggestion(text: str, path: str, hint: str) -> None:
     errors = translate_compose(text).errors
     assert any(error.path.endswith(path) and hint in error.hint for error in errors), errors

@@ -9,7 +9,7 @@ from dmsweb.client.files.compose import translate_compose_files
 from tests.support.require import require
 
 
-def test_a_copy_has_what_the_project_has_beside_its_file(tmp_path: Path) -> None:
+def test_trial_copy_includes_the_files_next_to_the_compose_file(tmp_path: Path) -> None:
     digest = "@sha256:" + "0" * 64
     for name in ("gitea", "nextcloud", "plausible"):
         (tmp_path / "public" / name).mkdir(parents=True)

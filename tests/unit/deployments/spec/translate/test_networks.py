@@ -70,7 +70,7 @@ def test_each_service_gets_its_networks_with_their_aliases_and_addresses():
 
 
 @pytest.mark.parametrize("name", ["default", "elk"])
-def test_a_project_with_one_plain_network_has_the_ensemble_of_one_without(name):
+def test_single_plain_network_translates_the_same_as_no_network(name):
     done = project({name: {"driver": "bridge"}, "unused": {"internal": True}}, web={"networks": [name]})
     assert done.ensemble is not None and done.ensemble == project({}, web={}).ensemble
 
@@ -88,7 +88,7 @@ def test_a_profile_that_is_not_chosen_changes_no_other_service():
     assert joined(done, "web") == [{"name": "one"}]
 
 
-def test_services_on_the_engines_bridge_get_a_network_apart():
+def test_services_with_bridge_network_mode_get_a_separate_network():
     done = project({}, web={}, old={"network_mode": "bridge"})
     assert (joined(done, "old"), listed(done)) == (
         [{"name": "network_mode.bridge"}],
@@ -102,7 +102,7 @@ def test_a_service_in_internal_networks_publishes_no_port():
     assert done.ensemble is not None and not done.ensemble.nodes["node1"].ports
 
 
-def test_every_member_that_is_not_carried_over_is_listed():
+def test_every_untranslated_network_field_is_reported():
     config = [
         {"subnet": "fd00::/64"},
         {"subnet": "10.9.0.0/24", "aux_addresses": {"a": "10.9.0.9"}},
@@ -166,7 +166,7 @@ def test_every_member_that_is_not_carried_over_is_listed():
         ),
     ],
 )
-def test_a_network_that_cannot_work_is_refused_at_its_place(networks, services, path, words):
+def test_invalid_network_is_refused_at_its_path(networks, services, path, words):
     done = project(networks, **{f"s{number}": one for number, one in enumerate(services)})
     assert [(one.path, words in one.message, bool(one.hint)) for one in done.errors] == [(path, True, True)]
 
@@ -180,13 +180,13 @@ def test_a_network_that_cannot_work_is_refused_at_its_place(networks, services, 
         ("- name: default", "- {name: default, internal: true}", "no public port reaches it"),
     ],
 )
-def test_an_ensemble_whose_networks_contradict_it_is_refused(old, new, words):
+def test_ensemble_with_contradictory_networks_is_refused(old, new, words):
     web = {"networks": ["back", "default"], "ports": ["20001:80"]}
     text = project({"back": {"internal": True}}, web=web, db={"networks": ["back"]}).text or ""
     assert any(words in one.message for one in parse_ensemble(text.replace(old, new, 1)).errors)
 
 
-def test_a_fixed_address_ends_the_old_instance_first_stays_with_the_service_and_needs_a_new_site():
+def test_fixed_address_forces_stop_first_stays_with_the_service_and_needs_a_newer_site():
     ensemble = project(
         FIXED, db=at("172.28.0.5", deploy={"update_config": {"order": "start-first"}})
     ).ensemble
@@ -201,7 +201,7 @@ def test_a_fixed_address_ends_the_old_instance_first_stays_with_the_service_and_
     assert LATER_FEATURES[IN_NETWORKS] == "0.3.0"
 
 
-def test_only_the_load_balancer_in_a_network_with_a_way_out_has_the_ports():
+def test_only_the_balancer_in_a_non_internal_network_publishes_ports():
     web = {"networks": {"back": {"aliases": ["office"]}, "front": None}, "scale": 2}
     ensemble = project({"back": {"internal": True}, "front": None}, web=web).ensemble
     assert ensemble is not None

@@ -50,12 +50,12 @@ def test_a_spread_file_gives_each_service_a_node_and_asks_for_different_machines
         ("init: true", "links: ['a:mysql']", True),
     ],
 )
-def test_only_what_shares_data_or_an_address_stays_together(a: str, b: str, together: bool) -> None:
+def test_only_services_sharing_data_or_an_address_stay_on_one_node(a: str, b: str, together: bool) -> None:
     found = nodes(SPREAD + f"services:\n  a: {{image: x, {a}}}\n  b: {{image: x, {b}}}\n")
     assert found == ({"a": ("a", "b")} if together else {"a": ("a",), "b": ("b",)})
 
 
-def test_a_service_follows_the_one_with_a_place_whose_volume_it_shares() -> None:
+def test_service_joins_the_pinned_service_whose_volume_it_shares() -> None:
     made = ensemble(
         SPREAD
         + """
@@ -71,25 +71,25 @@ services:
     assert (other.allocations, other.location and other.location.accept[0].country) == (("store",), "DE")
 
 
-def test_a_place_takes_a_service_out_of_a_project_that_is_not_spread() -> None:
+def test_pinned_service_gets_its_own_node_in_an_unspread_project() -> None:
     text = "services: {web: {image: a}, proxy: {image: a}, db: {image: b, x-dms: {peer: 12D3KooWdb}}}"
     assert nodes(text) == {"node1": ("web", "proxy"), "db": ("db",)}
 
 
-def test_two_places_for_services_that_share_a_volume_are_refused() -> None:
+def test_different_pins_for_services_that_share_a_volume_are_refused() -> None:
     one = "{image: x, volumes: ['data:/a'], x-dms: {peer: %s}}"
     (error,) = translate_compose(SPREAD + f"services:\n  a: {one % 'p1'}\n  b: {one % 'p2'}\n").errors
     assert (error.line, error.path) == (4, "services.b.x-dms.peer")
 
 
-def test_a_link_under_another_name_to_another_node_is_refused() -> None:
+def test_aliased_link_to_another_node_is_refused() -> None:
     text = "services: {web: {image: a, links: ['db:mysql']}, db: {image: b, x-dms: {node: far}}}"
     (error,) = translate_compose(text).errors
     assert error.path == "services.web.links"
 
 
 @pytest.mark.parametrize(("own", "said"), [("{sprad: true}", "not a field"), ("{node: a}", "only a service")])
-def test_a_wrong_member_of_the_file_is_refused(own: str, said: str) -> None:
+def test_invalid_top_level_x_dms_field_is_refused(own: str, said: str) -> None:
     (error,) = translate_compose(f"services: {{a: {{image: x}}}}\nx-dms: {own}\n").errors
     assert (error.line, said in error.message) == (2, True)
 
@@ -130,7 +130,7 @@ def test_any_spread_project_keeps_each_volume_on_one_node_in_any_order(seed: int
     ]
 
 
-def test_a_project_can_ask_for_no_way_out() -> None:
+def test_project_can_set_egress_none() -> None:
     assert ensemble("x-dms: {egress: none}\nservices: {web: {image: a}}").egress == "none"
     assert not ensemble("services: {web: {image: a}}").egress
 
@@ -142,5 +142,5 @@ def test_a_project_can_ask_for_no_way_out() -> None:
         ("services: {web: {image: a, x-dms: {egress: none}}}", "services.web.x-dms.egress"),
     ],
 )
-def test_a_wish_for_no_way_out_is_refused_rather_than_ignored(text: str, path: str) -> None:
+def test_misplaced_or_invalid_egress_setting_is_refused_rather_than_ignored(text: str, path: str) -> None:
     assert [error.path for error in translate_compose(text, project="shop", environ={}).errors] == [path]

@@ -56,7 +56,7 @@ def lost(done: Translation) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("file", OWN, ids=lambda file: file.stem)
-def test_the_larger_examples(file: Path) -> None:
+def test_larger_examples_translate_with_line_numbers_for_every_note(file: Path) -> None:
     done = of(file.read_text(), environ={})
     assert len(done.ensemble.allocations) >= 4  # type: ignore[union-attr]
     assert all(problem.line for problem in (*done.not_carried, *done.assumed))
@@ -64,7 +64,7 @@ def test_the_larger_examples(file: Path) -> None:
 
 @pytest.mark.skipif(not SAMPLES.is_dir(), reason=f"no shared data in {SAMPLES}: set DMS_SHARED")
 @pytest.mark.parametrize("name", ["complex-service", "resources", "simple-web", "web-and-db"])
-def test_the_files_of_users(name: str) -> None:
+def test_real_world_files_list_each_untranslated_line_in_the_output(name: str) -> None:
     done = of((SAMPLES / f"{name}.yaml").read_text(), environ={})
     assert all(f"line {problem.line}: " in str(done.text) for problem in done.not_carried)
 
@@ -79,7 +79,7 @@ def test_a_project_is_one_node_even_if_no_service_names_another() -> None:
     assert nodes(done) == {"node1": ("proxy", "app-1", "app-2")}
 
 
-def test_the_author_gives_services_nodes_of_their_own() -> None:
+def test_x_dms_assigns_services_to_separate_nodes() -> None:
     done = of(
         """
 services:
@@ -108,14 +108,14 @@ services:
         ("x-dms: {group: true}, network_mode: host", "an address of its own"),
     ],
 )
-def test_nodes_that_cannot_work_are_refused(members: str, said: str) -> None:
+def test_invalid_node_assignment_is_refused_with_its_line(members: str, said: str) -> None:
     done = translate_compose(
         f"services:\n  a: {{image: x, volumes: ['data:/a']}}\n  b: {{image: x, {members}}}\n"
     )
     assert [(error.line, said in error.message) for error in done.errors] == [(3, True)], done.errors
 
 
-def test_commands_and_variables() -> None:
+def test_commands_and_environment_variables_are_translated() -> None:
     done = service(
         """command: serve --name "two words" $$HOME
 entrypoint: ["/bin/sh", "-c"]
@@ -150,12 +150,12 @@ environment:
     assert any("bad name" in text for text in said)
 
 
-def test_a_shells_own_variables_stay() -> None:
+def test_escaped_shell_variables_are_not_interpolated() -> None:
     done = service('command: ["sh", "-c", "echo $${HOME:-x}"]')
     assert spec(done).workload.document()["cmd"][2] == "echo ${HOME:-x}"
 
 
-def test_ports() -> None:
+def test_port_forms_are_translated_or_reported() -> None:
     done = service(
         """ports:
   - "80:80"
@@ -181,7 +181,7 @@ def test_ports() -> None:
     assert {int(path.split("[")[1][:-1]): line for path, line in lost(done).items()} == expected
 
 
-def test_volumes() -> None:
+def test_volume_forms_are_translated_or_reported() -> None:
     done = service(
         """volumes:
   - ./data:/data
@@ -204,13 +204,13 @@ def test_volumes() -> None:
     assert len(lost(done)) == 5
 
 
-def test_a_volume_without_a_name_is_one_wherever_a_volume_can_be() -> None:
+def test_anonymous_volume_becomes_an_unnamed_volume_where_possible() -> None:
     done = service("volumes: [/a/, /a, {type: volume, target: /b}, /dev/shm, /]")
     assert spec(done).workload.document()["unnamed_volumes"] == ["/a", "/b"]
     assert list(lost(done)) == [f"services.web.volumes[{row}]" for row in (1, 3, 4)]
 
 
-def test_a_folder_that_is_only_read_needs_no_more_than_that() -> None:
+def test_read_only_host_folder_needs_only_a_read_only_allowance() -> None:
     done = service("volumes: ['/srv/a:/a:ro', '/srv/b:/b']")
     assert [note.hint.partition(",")[0] for note in done.not_carried] == [
         "./dms machines allow host_paths /srv/a:ro",
@@ -257,7 +257,7 @@ def test_health_checks_keep_their_timings() -> None:
         ("on-failure:4", "one_for_one", 4),
     ],
 )
-def test_restart_policies(text: str, recovery: str, most: int | None) -> None:
+def test_restart_policy_maps_to_failure_recovery(text: str, recovery: str, most: int | None) -> None:
     found = spec(service(f"restart: {text}"))
     assert found.failure_recovery == recovery
     assert (found.restart and found.restart.max) == most
@@ -267,11 +267,11 @@ def test_restart_policies(text: str, recovery: str, most: int | None) -> None:
     ("compose", "ours"),
     [("always", "always"), ("never", "never"), ("if_not_present", "missing"), ("every_12h", "always")],
 )
-def test_when_the_registry_is_asked(compose: str, ours: str) -> None:
+def test_pull_policy_is_translated(compose: str, ours: str) -> None:
     assert spec(service(f"pull_policy: {compose}")).workload.document()["pull_policy"] == ours
 
 
-def test_a_deploys_restart_policy_and_resources() -> None:
+def test_deploy_restart_policy_and_resources_are_translated() -> None:
     found = spec(
         service(
             """deploy:
@@ -296,7 +296,7 @@ def test_a_deploys_restart_policy_and_resources() -> None:
     ]
 
 
-def test_what_is_waited_for_until_it_is_done_is_a_task() -> None:
+def test_service_awaited_until_completion_becomes_a_task() -> None:
     done = of(
         """
 services:
@@ -310,7 +310,7 @@ services:
     assert not done.not_carried
 
 
-def test_copies_have_names_of_their_own() -> None:
+def test_replicas_get_their_own_names_and_the_service_alias() -> None:
     done = of(
         """
 services:
@@ -322,7 +322,7 @@ services:
     assert [aliases(done, name) for name in ("api-1", "api-2")] == [["api"], ["api"]]
 
 
-def test_names_are_mended_and_said() -> None:
+def test_invalid_service_names_are_corrected_and_reported() -> None:
     done = of("services:\n  my_db:\n    image: a\n  My-DB:\n    image: b\n")
     assert set(done.ensemble.allocations) == {"my-db", "My-DB-2"}  # type: ignore[union-attr]
     assert [problem.line for problem in done.not_carried] == [2, 4]
@@ -348,7 +348,7 @@ services:
     assert set(spec(done, "web").depends_on) == {"db", "events-db"}
 
 
-def test_a_container_behaves_as_with_compose() -> None:
+def test_container_options_are_carried_over_with_compose_defaults() -> None:
     done = service(
         """shm_size: 512mb
 stop_grace_period: 1m30s
@@ -379,7 +379,7 @@ extra_hosts: ["there:10.0.0.5", "host.docker.internal:host-gateway"]
     assert service("init: true").ensemble.allocations["web"].workload.document()["init"] is True
 
 
-def test_selinux_labels_are_the_nodes() -> None:
+def test_selinux_labels_are_dropped_and_reported() -> None:
     done = service('security_opt: ["label=disable", "no-new-privileges:true"]')
     assert spec(done).workload.document()["security_opt"] == ["no-new-privileges:true"]
     assert [problem.message for problem in done.not_carried] == ["SELinux labels: those of the node apply"]
@@ -391,7 +391,7 @@ def test_no_workload_gets_real_time_priority() -> None:
     assert spec(done).workload.document()["ulimits"] == {"nofile": {"soft": 1024, "hard": 1024}}
 
 
-def test_files_configs_and_secrets_travel_along() -> None:
+def test_files_configs_and_secrets_are_embedded_in_the_ensemble() -> None:
     beside = {"app.conf": "a = ${B}\n", "pages/index.html": "hello", "pages/sub/x.css": "", "key": "k"}
     done = of(
         """
@@ -439,7 +439,7 @@ class Packs:
         return hashlib.sha256(name.encode()).hexdigest()
 
 
-def test_mounted_files_and_folders_travel_in_parts() -> None:
+def test_mounted_files_and_folders_become_uploaded_bundles() -> None:
     volumes = '["./run:/run.sh", "./bin:/a/bin", "./bin:/b/bin:ro", "./site:/www:ro", "./config:/config"]'
     done = service(f"volumes: {volumes}", files={"./run": "#!/bin/sh"}.get, beside=Packs())
     packed = Packs().pack_path
@@ -471,7 +471,7 @@ class Sources(Packs):
     kinds: ClassVar = {"./app": "folder", "./app/Dockerfile": "file", "./app/../Other": "file"}
 
 
-def test_the_folder_of_a_build_travels() -> None:
+def test_build_context_becomes_an_uploaded_bundle() -> None:
     text = """
 services:
   web:
@@ -526,7 +526,7 @@ def test_without_its_dockerfile_a_service_runs_the_image(
 
 
 @pytest.mark.parametrize("name", ["nginx.conf", "Caddyfile"])
-def test_a_text_without_a_folder_names_the_files_that_are_missing(name: str) -> None:
+def test_compose_text_without_a_folder_reports_missing_files(name: str) -> None:
     (note,) = service(f'volumes: ["./{name}:/etc/{name}"]').not_carried
     assert f"./{name} is missing" in note.message and "deploy" in note.hint
 
@@ -562,7 +562,7 @@ def test_further_files_are_merged_over_the_first() -> None:
     assert set(done.ensemble.allocations) == {"web", "db"}  # type: ignore[union-attr]
 
 
-def test_what_states_no_limit_may_use_what_there_is() -> None:
+def test_service_without_limits_may_use_all_offered_resources() -> None:
     free = spec(service("")).resources
     assert {part: details["limit"] for part, details in free.details.items()} == dict.fromkeys(
         ("cpu", "ram", "disk"), "offer"
@@ -574,7 +574,7 @@ def test_what_states_no_limit_may_use_what_there_is() -> None:
     assert "cpu" not in bounded.details
 
 
-def test_extends_and_profiles() -> None:
+def test_extends_and_profiles_are_applied() -> None:
     files = {"common.yml": "services:\n  base:\n    image: z:${V}\n    environment: [A=1, B=2]\n"}
     done = of(
         """
@@ -618,13 +618,13 @@ services:
         ("a: b: c", 1, "not YAML"),
     ],
 )
-def test_what_cannot_be_translated_is_refused_with_its_line(text: str, line: int, said: str) -> None:
+def test_untranslatable_file_is_refused_with_its_line(text: str, line: int, said: str) -> None:
     done = translate_compose(text)
     assert done.text is None
     assert [(error.line, said in error.message) for error in done.errors][:1] == [(line, True)], done.errors
 
 
-def test_interpolation_is_composes() -> None:
+def test_interpolation_follows_the_rules_of_compose() -> None:
     variables = {"A": "1", "E": ""}
     cases = {
         "$A-${A}": "1-1",

@@ -61,7 +61,7 @@ def test_placement_prefers_the_machine_with_a_copy(scene, holder):
     assert running(scene) == (nodes[holder], digest)
 
 
-def test_unused_copies_make_room_the_oldest_first_and_originals_never(scene):
+def test_unused_copies_are_evicted_oldest_first_and_originals_never(scene):
     store, contents = DatasetStore.for_copies(scene.node.identity.did), ("mounted", "old", "new")
     mounted, old, new = digests = [publish(scene, content) for content in contents]
     for content in contents:
@@ -94,7 +94,7 @@ def test_the_chunks_of_a_stopped_fetch_go_with_its_copy(scene):
     store.verify(whole)
 
 
-def test_a_move_keeps_the_version(scene):
+def test_move_keeps_the_dataset_version(scene):
     first = publish(scene, "first")
     scene.run(reader())
     publish(scene, "second")
@@ -141,7 +141,7 @@ def test_a_colleague_adds_no_dataset_that_only_the_owner_may_mount(scene):
         assert running(scene)[1] == digest
 
 
-def test_a_restore_fails_a_version_until_its_original_is_copied(scene):
+def test_restore_marks_a_dataset_version_failed_until_its_files_are_copied_back(scene):
     digest, homes = publish(scene, "first"), [settings.DMS_HOME.root]
     assert mark_rows_without_files(homes, logs=True) == []
     folder = DatasetStore.for_originals(scene.alice.did).root

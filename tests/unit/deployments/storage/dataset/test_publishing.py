@@ -57,7 +57,7 @@ def test_an_unchanged_volume_is_stored_once(scene, publish):
 
 
 @pytest.mark.parametrize(("read_only", "state"), [(True, "ready"), (False, "failed")])
-def test_only_a_mount_that_may_write_fails_it(scene, volume, publish, read_only, state):
+def test_publishing_fails_only_if_the_volume_is_mounted_writable(scene, volume, publish, read_only, state):
     def mounts():
         mount = {"type": "local", "src": "data", "mount_destination": "/data", "read_only": read_only}
         scene.run(world.ensemble({"web": service(more={"volume": [mount]})}))
@@ -68,7 +68,7 @@ def test_only_a_mount_that_may_write_fails_it(scene, volume, publish, read_only,
 
 
 @pytest.mark.parametrize(("files", "state"), [("download", "ready"), ("upload", "failed")])
-def test_a_sync_into_the_volume_fails_it(scene, volume, publish, files, state):
+def test_sync_into_the_volume_fails_the_publishing(scene, volume, publish, files, state):
     def syncs():
         times = dict.fromkeys(("expires_at", "opened_at", "ended_at"), timezone.now())
         ExecSession.objects.create(volume=volume, owner=scene.alice, files=files, **times)

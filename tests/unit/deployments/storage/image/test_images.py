@@ -74,7 +74,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     return Place(node, *people)
 
 
-def test_everybody_sees_what_came_for_them_and_an_administrator_all(place: Place) -> None:
+def test_users_see_their_own_images_and_an_administrator_sees_all(place: Place) -> None:
     place.found(web=place.alice, db=place.bob, hand=None)
     assert place.names(place.alice) == ["web:1"]
     assert place.names(place.admin) == ["hand:1", "db:1", "web:1"]
@@ -88,7 +88,7 @@ def test_everybody_sees_what_came_for_them_and_an_administrator_all(place: Place
     assert list(told.values_list("actor", flat=True)) == [place.alice.did]
 
 
-def test_what_others_use_or_brought_is_not_deleted(place: Place) -> None:
+def test_image_used_or_pulled_by_others_is_not_deleted(place: Place) -> None:
     place.found(web=place.alice, hand=None)
     execution = {"type": "docker", "image": "web:1"}
     one = world.allocation("service", executor="docker", execution=execution)
@@ -134,7 +134,7 @@ def test_an_image_that_was_built_for_an_allocation_is_used_by_it(place: Place) -
     assert place.ask(place.alice, "list")["Images"][0]["Allocations"] == [row.pk]
 
 
-def test_images_count_as_disk_and_unused_ones_make_room(place: Place) -> None:
+def test_images_count_as_disk_usage_and_unused_ones_as_reclaimable(place: Place) -> None:
     place.found(web=place.alice, db=place.bob)
     Image.objects.filter(label="web:1").update(busy=True)
     view = ledger(place.node)
@@ -154,7 +154,7 @@ def test_a_list_shows_a_pull_or_its_image_and_never_both(place: Place) -> None:
     assert listed() == [("here", True)]
 
 
-def test_a_pull_says_why_it_failed_until_somebody_tries_again(place: Place) -> None:
+def test_failed_pull_shows_its_reason_until_it_is_retried(place: Place) -> None:
     with pytest.raises(Refusal, match="not the name of an image"):
         place.ask(place.alice, "pull", Name="a b")
     assert place.ask(place.alice, "pull", Name="postgres:17")["Node"] == place.node.name

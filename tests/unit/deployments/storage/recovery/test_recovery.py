@@ -171,7 +171,7 @@ def back(node: Node) -> None:
     handle_node_heartbeat(node, timezone.now())
 
 
-def test_it_starts_from_the_newest_backups_once_all_are_whole_and_says_how_old_they_are(lab: Lab) -> None:
+def test_service_starts_from_the_newest_backups_once_all_are_restored_and_reports_their_age(lab: Lab) -> None:
     data, _ = lab.volume("data"), lab.volume("logs")
     newest = lab.save(data, hours_ago=2)
     row = lab.deploy(database("data", "logs"))
@@ -196,7 +196,7 @@ def test_it_starts_from_the_newest_backups_once_all_are_whole_and_says_how_old_t
     assert {snapshot.volume.node for snapshot in Snapshot.objects.all()} == {lab.second}
 
 
-def test_after_the_return_the_old_volume_is_never_taken_and_outlives_the_deployment(lab: Lab) -> None:
+def test_old_volume_of_a_returned_machine_is_never_reused_and_outlives_the_deployment(lab: Lab) -> None:
     row = lab.lost("data")
     recovered(row)
     back(lab.first)
@@ -213,7 +213,7 @@ def test_after_the_return_the_old_volume_is_never_taken_and_outlives_the_deploym
     assert runs_on(lab.deploy(database("data"), name="later")) == [lab.second]
 
 
-def test_a_second_loss_takes_the_backup_of_the_new_place_to_the_first_machine(lab: Lab) -> None:
+def test_second_loss_restores_the_later_backup_onto_the_first_machine(lab: Lab) -> None:
     row = lab.lost("data")
     recovered(row)
     back(lab.first)
@@ -227,7 +227,7 @@ def test_a_second_loss_takes_the_backup_of_the_new_place_to_the_first_machine(la
     assert (names_on(lab.first), names_on(lab.second)) == (["data", "data-lost"], ["data-lost"])
 
 
-def test_the_loss_of_the_target_takes_the_restore_to_a_third_machine(lab: Lab) -> None:
+def test_losing_the_restore_target_moves_the_restore_to_a_third_machine(lab: Lab) -> None:
     row = lab.lost("data")
     finish(restores()[0])
     third = world.make_node()
@@ -259,9 +259,7 @@ def test_nothing_is_restored_before_the_lease_of_the_machine_is_over(lab: Lab) -
 
 
 @pytest.mark.parametrize("why", ["the volume logs has no backup", "this site has no backups set up"])
-def test_without_a_backup_of_each_volume_it_waits_for_its_machine_and_says_so_once(
-    lab: Lab, why: str
-) -> None:
+def test_service_lacking_a_backup_waits_for_its_machine_and_notifies_once(lab: Lab, why: str) -> None:
     lab.volume("data")
     logs = lab.volume("logs", saved=False)
     Snapshot.objects.filter(pk=lab.save(logs, hours_ago=9).pk).update(volume=None)  # of a deleted namesake
@@ -279,7 +277,7 @@ def test_without_a_backup_of_each_volume_it_waits_for_its_machine_and_says_so_on
     assert runs_on(row) == [lab.first]
 
 
-def test_its_owner_can_let_it_go_on_without_its_data(lab: Lab) -> None:
+def test_owner_can_let_the_service_continue_without_its_data(lab: Lab) -> None:
     lab.volume("data", saved=False)
     row = lab.deploy(database("data"))
     lose(lab.first)
@@ -297,7 +295,7 @@ def damaged(restore: Transfer) -> None:
 
 
 @pytest.mark.parametrize(("end", "why"), [(damaged, "it is damaged"), (cancel_transfer, "it was cancelled")])
-def test_after_a_failed_restore_it_waits_says_why_and_tries_again_later(
+def test_failed_restore_is_reported_and_retried_later(
     lab: Lab, end: Callable[[Transfer], None], why: str
 ) -> None:
     row = lab.lost("data", "logs")
@@ -328,7 +326,7 @@ def test_a_restore_that_is_refused_counts_as_failed(lab: Lab) -> None:
     assert "no longer knows the owner of the volume data; the next try is at" in timeline(row)
 
 
-def test_a_machine_with_a_namesake_or_without_room_does_not_bid(lab: Lab) -> None:
+def test_machine_with_a_same_named_volume_or_without_space_does_not_bid(lab: Lab) -> None:
     other = lab.volume("data", saved=False, node=lab.second)
     row = lab.lost("data")
     assert (runs_on(row), restores()) == ([], [])
@@ -339,7 +337,7 @@ def test_a_machine_with_a_namesake_or_without_room_does_not_bid(lab: Lab) -> Non
     assert row.instances.count() == 1
 
 
-def test_a_volume_that_its_service_leaves_out_begins_empty_and_is_kept_too(lab: Lab) -> None:
+def test_volume_excluded_from_backup_starts_empty_and_its_old_copy_is_kept(lab: Lab) -> None:
     lab.volume("data")
     lab.volume("cache", saved=False)
     row = lab.deploy(database("data", "cache", backup={"leave_out": ["/cache"]}))
@@ -350,7 +348,7 @@ def test_a_volume_that_its_service_leaves_out_begins_empty_and_is_kept_too(lab: 
     assert f"the volume cache begins empty on {lab.second.name}" in timeline(row)
 
 
-def test_an_unnamed_volume_comes_back_as_such_and_the_old_one_becomes_a_named_one(lab: Lab) -> None:
+def test_unnamed_volume_is_restored_as_unnamed_and_the_old_one_gets_a_name(lab: Lab) -> None:
     declared = {"deployment_name": "shop", "allocation_name": "db", "destination": "/rows"}
     Volume.objects.filter(pk=lab.volume("shop_db_rows").pk).update(**declared)
     row = lab.deploy(database(), name="shop")
@@ -363,7 +361,7 @@ def test_an_unnamed_volume_comes_back_as_such_and_the_old_one_becomes_a_named_on
 
 
 @pytest.mark.parametrize("stopped", [False, True])
-def test_it_waits_while_other_work_may_still_write_to_its_volume_there(lab: Lab, stopped: bool) -> None:
+def test_restore_waits_while_other_work_may_still_write_to_the_old_volume(lab: Lab, stopped: bool) -> None:
     lab.volume("data")
     other = lab.deploy(database("data", word="stay_down"), name="other")
     row = lab.deploy(database("data"))
@@ -412,7 +410,7 @@ def test_a_stop_ends_the_restore_and_a_start_begins_it_again(lab: Lab, launching
 
 
 @pytest.mark.parametrize("asleep", [False, True])
-def test_what_was_stopped_or_asleep_at_the_loss_starts_from_its_backup_however_long_that_takes(
+def test_service_stopped_or_asleep_at_the_loss_starts_from_its_backup_without_timeout(
     lab: Lab, asleep: bool
 ) -> None:
     lab.volume("data")
@@ -431,7 +429,7 @@ def test_what_was_stopped_or_asleep_at_the_loss_starts_from_its_backup_however_l
     assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
 
 
-def test_an_update_with_a_further_volume_waits_for_the_restore_beyond_its_own_time(lab: Lab) -> None:
+def test_update_that_adds_a_volume_waits_for_the_restore_beyond_its_deadline(lab: Lab) -> None:
     row = lab.lost("data")
     changed(row, database("data", "fresh"))
     step(row)
@@ -486,7 +484,7 @@ def test_a_stopped_service_starts_from_its_backup_after_its_machine_is_given_up(
     assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
 
 
-def test_the_timeline_does_not_say_that_a_machine_that_was_given_up_has_confirmed_a_stop(lab: Lab) -> None:
+def test_timeline_does_not_claim_that_a_given_up_machine_confirmed_the_stop(lab: Lab) -> None:
     lab.volume("data")
     row = lab.deploy(database("data"))
     lose(lab.first)
@@ -539,7 +537,7 @@ def test_a_service_above_a_lowered_quota_gets_another_machine(lab: Lab) -> None:
     assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
 
 
-def test_a_machine_that_only_declines_keeps_the_service_with_its_volumes(lab: Lab) -> None:
+def test_machine_that_only_declines_bids_does_not_trigger_a_restore(lab: Lab) -> None:
     row = lab.lost("data")
     back(lab.first)
     Node.objects.filter(pk=lab.first.pk).update(draining_at=timezone.now())
@@ -549,7 +547,7 @@ def test_a_machine_that_only_declines_keeps_the_service_with_its_volumes(lab: La
 
 
 @pytest.mark.parametrize("deleted", [False, True])
-def test_the_folder_gets_its_new_name_when_the_machine_is_back(
+def test_old_volume_folder_is_renamed_when_the_machine_returns(
     lab: Lab, tmp_path: Path, deleted: bool
 ) -> None:
     volume = lab.volume("data")
@@ -569,7 +567,7 @@ def test_the_folder_gets_its_new_name_when_the_machine_is_back(
     assert (folder.with_name(volume.name) / "rows").read_text() == "the last ones"
 
 
-def test_the_plan_warns_of_what_would_keep_the_data_from_coming_back(lab: Lab) -> None:
+def test_plan_warns_about_data_that_could_not_be_restored(lab: Lab) -> None:
     def warned(tree: dict[str, Any]) -> str:
         warnings = plan_placement(owner=lab.owner, node=lab.host, ensemble=tree).warnings
         assert all(warning.hint and warning.path == "nodes.here.failure_recovery" for warning in warnings)
@@ -591,7 +589,9 @@ def test_the_plan_warns_of_what_would_keep_the_data_from_coming_back(lab: Lab) -
 
 
 @ACROSS
-def test_another_site_is_not_asked_and_its_bid_does_not_count(here: House, there: Provider) -> None:
+def test_restoring_service_neither_asks_other_sites_nor_accepts_their_bids(
+    here: House, there: Provider
+) -> None:
     alone = played_site.submitted(here, spec={"failure_recovery": "restore"})
     assert alone.bid_requests.get().unanswered == {there.other.did: OWN_MACHINES}
     allocations = {name: world.allocation("service") for name in ("one", "two")}
@@ -602,7 +602,7 @@ def test_another_site_is_not_asked_and_its_bid_does_not_count(here: House, there
 
 @ACROSS
 @pytest.mark.parametrize("release", [played_site.CHANGING])
-def test_with_its_volumes_on_a_lost_site_it_waits_and_says_why(here: House, there: Provider) -> None:
+def test_service_with_volumes_on_a_lost_site_waits_and_says_why(here: House, there: Provider) -> None:
     there.states = {"db": "running"}
     row = played_site.running(here, there, **database("data", word="redeploy"))
     node = row.allocations.get().node
@@ -616,7 +616,7 @@ def test_with_its_volumes_on_a_lost_site_it_waits_and_says_why(here: House, ther
 
 
 @ACROSS
-def test_it_does_not_move_to_another_site(here: House, there: Provider) -> None:
+def test_service_with_restore_recovery_cannot_move_to_another_site(here: House, there: Provider) -> None:
     played_site.bids_in(played_site.submitted(here))  # the machine of the other site is known from its bid
     played_site.take_work(here)
     row = played_site.submitted(here, spec={"failure_recovery": "restore"})

@@ -30,7 +30,7 @@ def parsed(**node: Any) -> EnsembleParseResult:
     return parse_ensemble_document(world.ensemble({"db": world.allocation("service")}, nodes=nodes))
 
 
-def test_for_instances_and_other_sites_it_is_the_same_as_redeploy() -> None:
+def test_restore_looks_like_redeploy_to_instances_and_other_sites() -> None:
     restore, redeploy = (parsed(failure_recovery=word).require_ensemble() for word in ("restore", "redeploy"))
     assert parse_ensemble_document(serialize_ensemble(restore)).ensemble == restore
     wanted = build_desired_allocations(restore)["db"]
@@ -46,13 +46,13 @@ def test_for_instances_and_other_sites_it_is_the_same_as_redeploy() -> None:
 
 
 @pytest.mark.parametrize(("member", "value"), [("peer", "12D3KooW"), ("redundancy", 1)])
-def test_a_member_that_contradicts_it_is_named_with_a_remedy(member: str, value: object) -> None:
+def test_field_that_conflicts_with_restore_is_reported_with_a_hint(member: str, value: object) -> None:
     (error,) = parsed(failure_recovery="restore", **{member: value}).errors
     assert error.path == "nodes.here.failure_recovery" and f"leave `{member}` out" in error.hint
 
 
 @pytest.mark.parametrize("word", ["restore", "redeploy"])
-def test_in_a_compose_file_one_service_says_it_for_its_whole_node(word: str) -> None:
+def test_recovery_setting_of_one_compose_service_applies_to_its_whole_node(word: str) -> None:
     text = f"services: {{web: {{image: a}}, db: {{image: b, x-dms: {{failure_recovery: {word}}}}}}}"
     ensemble = translate_compose(text, project="shop").ensemble
     assert ensemble is not None
@@ -75,7 +75,7 @@ def test_in_a_compose_file_one_service_says_it_for_its_whole_node(word: str) -> 
         ("failure_recovery: restore", "", "", "x-dms", "move it"),
     ],
 )
-def test_a_wrong_compose_file_is_told_where_and_what_is_right(
+def test_invalid_compose_recovery_setting_is_reported_with_line_and_hint(
     top: str, db: str, web: str, path: str, hint: str
 ) -> None:
     services = f"db: {{image: a, x-dms: {{{db}}}}}, web: {{image: b, x-dms: {{{web}}}}}"
@@ -83,19 +83,19 @@ def test_a_wrong_compose_file_is_told_where_and_what_is_right(
     assert error.path == f"{path}.failure_recovery" and hint in error.hint and error.line
 
 
-def test_a_kept_name_is_free_and_can_be_mounted() -> None:
+def test_lost_volume_name_is_unique_and_valid() -> None:
     assert build_lost_volume_name("data", NOON, ()) == "data-lost-20260301-1200"
     assert build_lost_volume_name("data", NOON, {"data-lost-20260301-1200"}) == "data-lost-20260301-1200-2"
     assert NAME.fullmatch(build_lost_volume_name("x" * 128, NOON, ()))
 
 
-def test_the_pause_doubles_up_to_its_limit() -> None:
+def test_restore_retry_delay_doubles_up_to_its_limit() -> None:
     pauses = [
         (compute_recovery_retry_at(NOON, failures) - NOON).total_seconds() for failures in (1, 2, 5_000)
     ]
     assert pauses == [NUMBERS.recovery_again_s, 2 * NUMBERS.recovery_again_s, NUMBERS.recovery_again_max_s]
 
 
-def test_a_backup_is_named_with_its_time_and_age() -> None:
+def test_backup_is_described_with_its_time_and_age() -> None:
     words = describe_backup_age(NOON, NOON + timedelta(hours=3, minutes=5))
     assert words == "its backup of 2026-03-01 12:00 UTC, which is 3 h 5 min old"

@@ -131,7 +131,7 @@ def test_a_sleeping_app_shows_its_login_and_a_stopped_one_does_not(app: App) -> 
     assert app.show().status_code == 200
 
 
-def test_people_need_the_right_to_the_terminal(place: Place, app: App) -> None:
+def test_revealing_a_secret_requires_terminal_access_for_users(place: Place, app: App) -> None:
     bob = log_in(place.bob.user)
     assert app.show(bob).status_code == 404
     Sharing.objects.create(deployment=app.instance.deployment, identity=place.bob, level="see")
@@ -141,7 +141,7 @@ def test_people_need_the_right_to_the_terminal(place: Place, app: App) -> None:
     assert app.show(log_in(create_user("olga", role="operator"))).status_code == 200
 
 
-def test_tokens_need_the_right_to_the_terminal(place: Place, app: App) -> None:
+def test_revealing_a_secret_requires_terminal_access_for_tokens(place: Place, app: App) -> None:
     for limits, status in (
         ({"capabilities": [EXEC], "deployment": app.instance.deployment_id}, 200),
         ({"capabilities": [EXEC], "deployment": place.deploy(place.alice, NAME).pk}, 404),
@@ -152,7 +152,7 @@ def test_tokens_need_the_right_to_the_terminal(place: Place, app: App) -> None:
         assert app.show(Client(), authorization=f"Bearer {token}").status_code == status, limits
 
 
-def test_no_value_goes_to_or_comes_from_another_site(place: Place, app: App) -> None:
+def test_secret_is_never_revealed_to_or_from_another_site(place: Place, app: App) -> None:
     payload = {"EnsembleID": app.instance.deployment_id, "Name": NAME}
     with pytest.raises(Refusal, match="signed message"):
         invoke(identity=place.admin, path=REVEAL, payload=payload, source="peer")

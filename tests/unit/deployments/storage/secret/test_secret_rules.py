@@ -40,7 +40,7 @@ def ensemble(executor: str = "docker", **execution: object) -> str:
     return json.dumps(tree)
 
 
-def test_an_ensemble_names_secrets_and_only_the_start_fills_them_in() -> None:
+def test_ensemble_references_secrets_and_values_are_filled_in_only_at_start() -> None:
     text = ensemble(
         environment=["URL=db://me:${secret:PASSWORD}@db/$${x}", "LITERAL=$${secret:PASSWORD}", "A=1"],
         files=[{"path": "/etc/key", "secret": "lab/vision/KEY"}, {"path": "/a", "content": "a"}],
@@ -80,7 +80,7 @@ def test_an_ensemble_names_secrets_and_only_the_start_fills_them_in() -> None:
         ),
     ],
 )
-def test_a_secret_in_a_wrong_place_is_an_error_there(text: str, path: str, said: str) -> None:
+def test_secret_in_an_unsupported_field_is_an_error_at_that_path(text: str, path: str, said: str) -> None:
     (error,) = parse_ensemble(text).errors
     assert error.path.endswith(path)
     assert said in error.message
@@ -113,7 +113,7 @@ def test_compose_files_name_secrets_of_the_site() -> None:
         ("localhost/tool", "localhost", "login.localhost"),
     ],
 )
-def test_an_image_names_the_registry_of_its_login(image: str, host: str, name: str) -> None:
+def test_login_secret_name_is_derived_from_the_registry_of_an_image(image: str, host: str, name: str) -> None:
     assert (parse_image_registry(image), format_login_secret_name(host), parse_login_registry(name)) == (
         host,
         name,
@@ -121,7 +121,7 @@ def test_an_image_names_the_registry_of_its_login(image: str, host: str, name: s
     )
 
 
-def test_a_first_word_with_a_capital_is_a_registry_as_it_is_for_the_engine() -> None:
+def test_capitalized_first_segment_is_a_registry_as_in_docker() -> None:
     assert parse_image_registry("Printer/tool") == "Printer"
     assert parse_login_registry("API_KEY") == ""
 
@@ -139,7 +139,7 @@ def joined(batches: object) -> bytes:
 @given(
     st.lists(st.integers(0, 600), max_size=12), st.lists(st.sampled_from([*VALUES, b"hunter", b"\n", b"***"]))
 )
-def test_a_log_hides_values_wherever_it_is_cut(cuts: list[int], words: list[bytes]) -> None:
+def test_log_masks_secret_values_across_any_chunk_boundary(cuts: list[int], words: list[bytes]) -> None:
     text = b" ".join(words)
     ends = sorted({min(cut, len(text)) for cut in cuts} | {0, len(text)})
     pieces: list[LogPiece] = [
@@ -170,20 +170,20 @@ def _merged(pieces: list[LogPiece]) -> list[LogPiece]:
     return found
 
 
-def test_a_line_that_no_secret_can_continue_does_not_wait() -> None:
+def test_output_that_cannot_start_a_secret_is_not_buffered() -> None:
     first, rest = COVERS.mask_log([[(1, 1, b"password: "), (2, 2, b"a hunter")]])
     assert first == [(1, 1, b"password: "), (2, 2, b"a ")]
     assert rest == [(2, 2, b"hunter")]  # with the end of the log
 
 
-def test_covers_that_come_later_or_go_change_nothing_else() -> None:
+def test_adding_or_removing_masks_leaves_other_output_unchanged() -> None:
     (_, stand_in), *_ = COVERS.pairs
     seen = iter([SecretMasks(), COVERS, SecretMasks()])
     log: list[list[LogPiece]] = [[(1, 1, b"a * b\n")], [(2, 1, stand_in + b"\n")], [(3, 1, b"***\n")]]
     assert joined(render_placeholders(log, lambda: next(seen))) == b"a * b\n***\n***\n"
 
 
-def test_only_the_holder_of_the_key_opens_what_was_sealed() -> None:
+def test_only_the_key_holder_can_decrypt_a_sealed_box() -> None:
     reader, other = PrivateKey.generate(), PrivateKey.generate()
     sealed = encrypt_for_key(reader.public, b"value")
     assert b"value" not in sealed

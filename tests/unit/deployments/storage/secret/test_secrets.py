@@ -84,7 +84,7 @@ def team(place: Place, bob: str) -> None:
         set_team_member(place.alice, "lab/vision", who, get_role(role))
 
 
-def test_a_value_is_used_and_never_answered(place: Place) -> None:
+def test_secret_value_is_used_but_never_returned(place: Place) -> None:
     first = place.set(place.alice, "KEY")
     assert (first["Name"], first["New"], first["UsedBy"]) == ("KEY", True, [])
     deployment = place.deploy(place.alice, "KEY")
@@ -135,7 +135,7 @@ def test_bad_secrets_are_refused(place: Place, payload: dict[str, Any], said: st
     assert not Secret.objects.exists()
 
 
-def test_a_team_uses_what_a_member_sets_and_an_own_secret_comes_first(place: Place) -> None:
+def test_team_secret_is_shared_and_an_own_secret_takes_precedence(place: Place) -> None:
     team(place, "deployer")
     assert place.set(place.alice, "KEY", "of the team", Team="lab/vision")["Name"] == "lab/vision/KEY"
     place.deploy(place.bob, "KEY", "lab/vision/KEY")
@@ -150,7 +150,7 @@ def test_a_team_uses_what_a_member_sets_and_an_own_secret_comes_first(place: Pla
         place.ask(place.alice, "secret/delete", Name="KEY", Team="lab/vision")
 
 
-def test_who_may_not_deploy_for_a_team_does_not_get_its_secrets(place: Place) -> None:
+def test_user_who_may_not_deploy_for_a_team_cannot_use_its_secrets(place: Place) -> None:
     team(place, "viewer")
     place.set(place.alice, "KEY", Team="lab/vision")
     for name in ("KEY", "lab/vision/KEY"):
@@ -200,7 +200,7 @@ def test_schedules_and_arrays_use_a_secret_before_they_have_a_deployment(place: 
     assert place.ask(place.alice, "secret/delete", Name="KEY")["UsedBy"] == []
 
 
-def test_a_scheduled_command_uses_the_secrets_of_its_service_its_own_and_the_login(place: Place) -> None:
+def test_scheduled_command_uses_its_own_service_and_registry_secrets(place: Place) -> None:
     login = format_login_secret_name(parse_image_registry("alpine"))
     for name in ("KEY", "OWN", "OTHER"):
         place.set(place.alice, name)
@@ -214,7 +214,7 @@ def test_a_scheduled_command_uses_the_secrets_of_its_service_its_own_and_the_log
     assert used_by(place, place.alice)[login] == dump
 
 
-def test_the_private_schedule_of_another_member_keeps_a_secret_and_is_not_named(place: Place) -> None:
+def test_private_schedule_of_another_member_blocks_deletion_without_being_named(place: Place) -> None:
     team(place, "deployer")
     place.set(place.alice, "KEY", Team="lab/vision")
     place.ask(place.bob, "schedule/set", Ensemble=using("KEY"), When="@daily", Name="private")

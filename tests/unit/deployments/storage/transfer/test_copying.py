@@ -112,7 +112,7 @@ def refused(code: str, place: Place, verb: str, who: Identity | None = None, **p
     return raised.value.detail_with_hint
 
 
-def test_a_copy_under_another_name_is_equal_and_has_the_record_of_its_first_files(place: Place) -> None:
+def test_copy_under_another_name_is_identical_and_keeps_the_seed_record(place: Place) -> None:
     place.volume("data")
     filled(place.folder("data"))
     get_seed_path(place.folder("data")).parent.mkdir(parents=True)
@@ -168,7 +168,7 @@ def test_a_volume_stays_whole_until_the_finished_copy_replaces_it(place: Place, 
     assert place.names() == ["backup", "data"]
 
 
-def test_a_finished_copy_is_not_removed_before_it_has_taken_its_place(place: Place) -> None:
+def test_finished_copy_is_not_removed_before_it_replaces_the_target(place: Place) -> None:
     place.volume("data", "new")
     place.volume("backup", "old")
     key = place.ask("copy", Name="data", As="backup", Replace=True)["ID"]
@@ -179,7 +179,7 @@ def test_a_finished_copy_is_not_removed_before_it_has_taken_its_place(place: Pla
     assert (place.folder("backup") / "notes").read_text() == "new"
 
 
-def test_a_copy_does_not_replace_what_has_begun_to_run_meanwhile(place: Place) -> None:
+def test_copy_does_not_replace_a_volume_that_was_mounted_meanwhile(place: Place) -> None:
     place.volume("data", "new")
     place.volume("backup", "old")
     key = place.ask("copy", Name="data", As="backup", Replace=True)["ID"]
@@ -191,7 +191,7 @@ def test_a_copy_does_not_replace_what_has_begun_to_run_meanwhile(place: Place) -
     assert place.worked(key).state == TransferState.DONE
 
 
-def test_what_cannot_work_is_refused_at_once(place: Place) -> None:
+def test_impossible_copy_is_refused_immediately(place: Place) -> None:
     data = place.volume("data")
     refused("same_place", place, "copy", Name="data")
     refused("not_found", place, "copy", place.bob, Name="data", As="mine")
@@ -247,7 +247,7 @@ def site(place: Place) -> Identity:
     return site
 
 
-def test_a_provider_lists_a_copy_only_once_it_is_whole_and_a_late_request_changes_nothing(
+def test_provider_lists_a_copy_only_when_complete_and_ignores_late_requests(
     place: Place, site: Identity
 ) -> None:
     asked = {"Peer": place.node.peer_id, "Name": "data", "Key": KEY}
@@ -281,9 +281,7 @@ def test_a_site_reaches_no_volume_of_another_owner(place: Place, site: Identity)
     assert (place.folder("data") / "notes").read_text() == "notes"
 
 
-def test_a_provider_keeps_to_its_limits_and_deletes_a_copy_for_which_nobody_returns(
-    place: Place, site: Identity
-) -> None:
+def test_provider_enforces_its_limits_and_deletes_abandoned_copies(place: Place, site: Identity) -> None:
     asked = {"Peer": place.node.peer_id, "Name": "data", "Key": KEY}
     Node.objects.update(preferences={"owners": {"deny": [site.did]}})
     refused("not_taken", place, messages.RECEIVE, site, **asked)

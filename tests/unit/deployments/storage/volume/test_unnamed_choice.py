@@ -27,7 +27,9 @@ ANN, BEN = "a" * 16, "b" * 16
 
 
 @pytest.mark.parametrize(("people", "same"), [((ANN, ANN), True), ((ANN, BEN), False), (("", ""), False)])
-def test_a_job_inherits_only_from_one_of_the_same_known_person(people: tuple[str, str], same: bool) -> None:
+def test_job_inherits_an_unnamed_volume_only_from_the_same_known_person(
+    people: tuple[str, str], same: bool
+) -> None:
     node, orchestrator = world.make_node(), world.make_owner()
     names = set()
     for person in people:
@@ -91,7 +93,7 @@ def test_a_volume_stays_when_its_deployment_expires_while_the_next_one_waits() -
     assert not Volume.objects.get().delete_wanted
 
 
-def test_a_mount_without_reserved_disk_has_the_nodes_offer_as_its_limit() -> None:
+def test_mount_without_reserved_disk_is_limited_by_the_offer_of_the_node() -> None:
     node = world.make_node()
     resources = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": 0, "limit": "offer"}}
     made = version(node, world.make_owner(), resources=resources)

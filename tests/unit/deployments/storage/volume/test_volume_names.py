@@ -66,7 +66,7 @@ def test_folders_with_the_same_last_name_are_two_volumes() -> None:
     assert sources(f"services:\n  {DB}") == {"db:/db": "shop_data"}
 
 
-def test_projects_and_folders_whose_names_have_other_letters_are_kept_apart() -> None:
+def test_projects_and_folders_with_non_ascii_names_get_distinct_volumes() -> None:
     text = 'services: {db: {image: m, volumes: ["./data:/a", "named:/b", "./数据:/c", "./缓存:/d"]}}'
     found = [*sources(text, SHOPS[0]).values(), *sources(text, SHOPS[1]).values()]
     assert len(set(found)) == 8
@@ -77,13 +77,13 @@ def test_projects_and_folders_whose_names_have_other_letters_are_kept_apart() ->
 
 
 @given(st.lists(st.text(st.characters(exclude_characters="/:$\x00"), min_size=1), min_size=2, unique=True))
-def test_no_two_texts_have_one_name(texts: list[str]) -> None:
+def test_different_paths_never_get_the_same_volume_name(texts: list[str]) -> None:
     names = [derive_unique_volume_name(text) for text in texts]
     assert len(set(names)) == len(names) and all(VOLUME.fullmatch(name) for name in names)
 
 
 @pytest.mark.django_db
-def test_a_service_that_is_added_leaves_the_others_their_data() -> None:
+def test_adding_a_service_keeps_the_volume_names_of_the_others() -> None:
     node, owner = world.make_node(cpu_centicores=1600), world.make_owner()
     assert mounted(node, owner, DB) == {"db": "shop_data"}
     as_released(owner, db="shop_data")
@@ -93,7 +93,7 @@ def test_a_service_that_is_added_leaves_the_others_their_data() -> None:
 
 
 @pytest.mark.django_db
-def test_what_release_0_1_kept_is_found_again_by_its_own_project_alone() -> None:
+def test_volume_from_release_0_1_is_found_only_by_its_own_project() -> None:
     node, owner = world.make_node(cpu_centicores=1600), world.make_owner()
     mounted(node, owner, DB, project=SHOPS[0])
     as_released(owner, db="data")

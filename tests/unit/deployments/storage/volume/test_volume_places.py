@@ -62,7 +62,9 @@ def deployed(host: Node, owner: Identity, tree: dict[str, Any], **asked: Any) ->
 
 
 @pytest.mark.parametrize("number", [0, 1, 2])
-def test_it_runs_where_its_volume_is(three: tuple[Node, Node, Node], number: int) -> None:
+def test_service_is_placed_on_the_node_that_has_its_volume(
+    three: tuple[Node, Node, Node], number: int
+) -> None:
     owner = world.make_owner()
     data_at(three[number], owner)
     data_at(three[number - 1], world.make_owner("bob"))
@@ -73,7 +75,7 @@ def test_it_runs_where_its_volume_is(three: tuple[Node, Node, Node], number: int
     assert deployed(three[0], owner, database()).allocations.get().node == three[number]
 
 
-def test_without_room_there_it_says_where_the_volume_is(three: tuple[Node, Node, Node]) -> None:
+def test_refusal_names_the_volume_node_when_that_node_is_full(three: tuple[Node, Node, Node]) -> None:
     owner = world.make_owner()
     data_at(three[2], owner)
     three[2].onboarding.delete()
@@ -98,7 +100,7 @@ def notices(deployment: Deployment) -> list[str]:
 
 
 @pytest.mark.parametrize("away", [lose, drain])
-def test_without_the_node_of_its_volume_it_is_refused_or_waits(
+def test_service_is_refused_or_queued_while_its_volume_node_is_unavailable(
     three: tuple[Node, Node, Node], away: Callable[[Node], None]
 ) -> None:
     owner = world.make_owner()
@@ -122,7 +124,7 @@ def test_a_full_host_node_says_why_no_other_node_takes_over(three: tuple[Node, N
     assert VOLUME_HERE in {one["check"] for one in reasons if one["peer"] == three[0].name}
 
 
-def test_the_queue_keeps_room_for_it_on_the_node_of_its_volume_alone(three: tuple[Node, Node, Node]) -> None:
+def test_queue_reserves_capacity_only_on_the_node_of_the_volume(three: tuple[Node, Node, Node]) -> None:
     owner = world.make_owner()
     data_at(three[0], owner)
 
@@ -139,7 +141,7 @@ def test_the_queue_keeps_room_for_it_on_the_node_of_its_volume_alone(three: tupl
     assert [small(node).allocations.exists() for node in three] == [False, True, True]
 
 
-def test_a_start_after_the_deletion_of_its_volume_says_that_it_is_new(three: tuple[Node, Node, Node]) -> None:
+def test_start_after_the_volume_was_deleted_reports_it_as_new(three: tuple[Node, Node, Node]) -> None:
     owner = world.make_owner()
     data_at(three[0], owner)
     deployment = deployed(three[0], owner, database())
@@ -150,7 +152,7 @@ def test_a_start_after_the_deletion_of_its_volume_says_that_it_is_new(three: tup
     assert notices(deployment) == ["volume data exists already", "volume data is new"]
 
 
-def test_on_the_node_that_peer_names_the_volume_is_said_to_be_new(three: tuple[Node, Node, Node]) -> None:
+def test_volume_on_a_pinned_other_node_is_reported_as_new(three: tuple[Node, Node, Node]) -> None:
     owner = world.make_owner()
     data_at(three[2], owner)
     assert [told.exists for told in describe_volumes(owner, world.parse_or_refuse(database())[0])] == [True]
@@ -160,7 +162,7 @@ def test_on_the_node_that_peer_names_the_volume_is_said_to_be_new(three: tuple[N
     ]
 
 
-def test_redeploy_moves_and_says_what_stayed_behind(three: tuple[Node, Node, Node]) -> None:
+def test_redeploy_moves_and_reports_the_volume_left_behind(three: tuple[Node, Node, Node]) -> None:
     owner = world.make_owner()
     data_at(three[2], owner)
     deployment = deployed(three[0], owner, database(failure_recovery="redeploy"))
@@ -172,7 +174,9 @@ def test_redeploy_moves_and_says_what_stayed_behind(three: tuple[Node, Node, Nod
     assert notices(deployment)[-1].startswith(f"the volume data stays behind on {three[2].name}")
 
 
-def test_a_new_version_goes_where_the_former_is_about_to_write(three: tuple[Node, Node, Node]) -> None:
+def test_new_version_goes_to_the_node_where_its_predecessor_is_starting(
+    three: tuple[Node, Node, Node],
+) -> None:
     owner = world.make_owner()
     data_at(three[2], owner)
     deployment = deployed(three[0], owner, database(failure_recovery="redeploy"))
@@ -186,7 +190,7 @@ def test_a_new_version_goes_where_the_former_is_about_to_write(three: tuple[Node
     assert starting.status == "pending" and asked.peer == starting.node.peer_id != three[2].peer_id
 
 
-def test_volumes_on_two_nodes_leave_the_choice_to_their_owner(three: tuple[Node, Node, Node]) -> None:
+def test_volumes_on_two_nodes_require_the_owner_to_choose_one(three: tuple[Node, Node, Node]) -> None:
     owner = world.make_owner()
     data_at(three[1], owner)
     record_volume_mount(three[2], owner=owner, folder=owner.did, name="logs", now=timezone.now())
@@ -212,7 +216,9 @@ def test_replicas_each_return_to_their_own_copy(three: tuple[Node, Node, Node]) 
     assert {row.name: row.node for row in deployed(three[0], owner, tree).allocations.all()} == homes
 
 
-def test_a_further_spread_copy_is_not_drawn_to_the_volume_of_another(three: tuple[Node, Node, Node]) -> None:
+def test_additional_spread_replica_is_not_drawn_to_the_volume_of_another(
+    three: tuple[Node, Node, Node],
+) -> None:
     owner, last = world.make_owner(), f"{'0' * 64}_here.db"
     record_volume_mount(
         three[2], owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last
@@ -223,7 +229,7 @@ def test_a_further_spread_copy_is_not_drawn_to_the_volume_of_another(three: tupl
     assert (homes["db-1"], set(homes.values())) == (three[2], set(three))
 
 
-def test_a_new_volume_that_is_about_to_begin_holds_the_next_deployment(
+def test_volume_about_to_be_created_pins_the_next_deployment_to_its_node(
     three: tuple[Node, Node, Node],
 ) -> None:
     owner = world.make_owner()
@@ -231,7 +237,9 @@ def test_a_new_volume_that_is_about_to_begin_holds_the_next_deployment(
     assert deployed(three[0], owner, database(), name="second").allocations.get().node == three[2]
 
 
-def test_a_volume_without_its_files_holds_until_it_is_deleted(three: tuple[Node, Node, Node]) -> None:
+def test_volume_with_missing_files_blocks_deployments_until_it_is_deleted(
+    three: tuple[Node, Node, Node],
+) -> None:
     owner = world.make_owner()
     data_at(three[0], owner)
     sync_volume_rows(three[0], (), timezone.now())

@@ -77,7 +77,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     return Place(node, *people)
 
 
-def test_everybody_sees_and_deletes_their_own_and_an_administrator_all(place: Place) -> None:
+def test_users_see_and_delete_their_own_volumes_and_an_administrator_all(place: Place) -> None:
     place.volume(place.alice, "data")
     place.volume(place.bob, "data", 2 * GIB)
     assert place.names(place.alice) == ["data"]
@@ -137,7 +137,7 @@ def allowed(place: Place) -> list[str]:
         (Level.MANAGE, "deployer", True, ["info"]),
     ],
 )
-def test_a_team_does_with_a_volume_what_the_share_the_role_and_the_mount_allow(
+def test_team_access_to_a_volume_depends_on_share_role_and_mount(
     place: Place, level: Level, role: str, read_only: bool, verbs: list[str]
 ) -> None:
     shared_volume(place, level, role=role, read_only=read_only)
@@ -180,7 +180,7 @@ def test_uploaded_files_stay_while_a_deployment_waits_with_them(place: Place) ->
         place.ask(place.alice, "delete", Name=".files")
 
 
-def test_what_an_unfinished_deployment_mounts_is_not_deleted(place: Place) -> None:
+def test_volume_mounted_by_an_unfinished_deployment_is_not_deleted(place: Place) -> None:
     place.volume(place.alice, "data")
     deployment = mounting(place, "data", read_only=True)
     deployment_advance(deployment.pk)
@@ -205,7 +205,7 @@ def test_uploaded_files_stay_while_a_deployment_uses_them(place: Place) -> None:
     assert place.ask(place.alice, "delete", Name=".files")["OK"]
 
 
-def test_what_lies_in_volumes_counts_for_their_owners_quota(place: Place) -> None:
+def test_volume_data_counts_towards_the_owners_quota(place: Place) -> None:
     place.volume(place.alice, "data", 3 * GIB)
     set_quota(place.alice, {"disk_bytes": 4 * GIB})
     assert sum_quota_usage([place.alice, place.bob])[place.alice.pk].disk_bytes == 3 * GIB
