@@ -258,7 +258,7 @@ def test_files_that_include_each_other_are_refused() -> None:
     assert "circle" in done.errors[0].message
 
 
-def test_project_name_comes_from_variable_then_name_field_then_folder() -> None:
+def test_project_name_follows_compose_rules() -> None:
     """COMPOSE_PROJECT_NAME, also in `.env`, then `name`, then the folder."""
 
     def prefix(text: str, **options: Any) -> str:

@@ -156,7 +156,7 @@ def test_manual_matches_how_each_compose_field_is_translated(name: str, said: st
 # The judge needs no GPU, names each project itself, and compares one container of a service. On old engines, Compose
 # sets no hardware address.
 HELD_BY = {
-    "file name": "unit/deployments/spec/translate/test_compose_project.py::test_project_name_comes_from_variable_then_name_field_then_folder",
+    "file name": "unit/deployments/spec/translate/test_compose_project.py::test_project_name_follows_compose_rules",
     "mac_address": "unit/workers/executors/test_docker_options.py::test_harmless_options_need_no_allowance",
     "gpus": "unit/deployments/spec/translate/test_compose_members.py::test_gpu_count_is_translated",
     "scale": "unit/deployments/spec/translate/test_compose_members.py::test_scale_sets_the_number_of_replicas",
