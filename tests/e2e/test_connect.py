@@ -221,7 +221,7 @@ def test_a_browser_connects_a_laptop_to_a_deployment_on_one_machine(
     assert one.cli("exec", "shop", "--", "wget", "-qO-", "http://web/").stdout.strip() == "web"
 
 
-def test_the_sites_machine_reaches_work_elsewhere_only_if_it_joins(bed: Bed, shop: Shop) -> None:
+def test_site_machine_reaches_remote_work_only_if_it_joins_the_subnet(bed: Bed, shop: Shop) -> None:
     one, two = bed.sites
     machine = Computer(Namespace(one.netns))
     shop.apply({"db": two})

@@ -85,7 +85,7 @@ def signed_in_the_browser(lab, owner):
     return page.locator("#terms .copy").get_attribute("data-copy")
 
 
-def test_both_statements_agree_with_the_engine_after_an_update_a_kill_and_a_cut(bed, windows, tmp_path):
+def test_both_statements_match_real_runtimes_after_an_update_a_kill_and_an_outage(bed, windows, tmp_path):
     (here, there), (lab, owner), begin = bed.sites, windows, time.time()
     did = signed_in_the_browser(lab, owner)
     for window in windows:

@@ -73,7 +73,7 @@ def queued(site: Site, deployment: str) -> dict[str, Any]:
     return wait_for(look, timeout_s=working.PATIENCE_S, what="a place in the queue")
 
 
-def test_a_plan_says_what_deploying_does_and_changes_nothing(live: Site, tmp_path: Path) -> None:
+def test_plan_predicts_the_deployment_and_changes_nothing(live: Site, tmp_path: Path) -> None:
     before = rows(live)
     fits = live.json("plan", "-f", file(tmp_path, 0.5))
     assert fits["placeable"]
@@ -96,7 +96,7 @@ def test_a_plan_says_what_deploying_does_and_changes_nothing(live: Site, tmp_pat
 
 
 @pytest.mark.ci
-def test_what_does_not_fit_waits_its_turn(live: Site, tmp_path: Path) -> None:
+def test_deployment_that_does_not_fit_waits_in_the_queue(live: Site, tmp_path: Path) -> None:
     first = working.deploy(live, tree(0.8))
     working.reached(live, first, "Running")
     second = live.json("deploy", "-f", file(tmp_path, 0.9), "--queue")["id"]
@@ -138,7 +138,7 @@ def test_the_first_terminal_after_a_restart_of_the_broker_opens(live: Site) -> N
     assert live.cli("exec", service, "--", "echo", "opened").stdout == "opened\n"
 
 
-def test_a_queued_deployment_gives_up_at_its_own_limit(live: Site) -> None:
+def test_queued_deployment_fails_at_its_queue_time_limit(live: Site) -> None:
     first = working.deploy(live, tree(0.8))
     working.reached(live, first, "Running")
     waits = working.deploy(live, tree(0.8), Queue=True, QueueSeconds=1)
@@ -147,7 +147,7 @@ def test_a_queued_deployment_gives_up_at_its_own_limit(live: Site) -> None:
     assert failed["Reasons"][0]["needed"] == "0.8 cores"
 
 
-def test_a_quota_names_used_wanted_and_limit(live: Site, tmp_path: Path) -> None:
+def test_quota_refusal_names_used_wanted_and_allowed_amounts(live: Site, tmp_path: Path) -> None:
     live.cli("user", "add", "ann")
     token = live.json("user", "token", "ann")["token"]
     assert live.json("user", "quota", "ann", "--cores", "0.5")["Limits"]["cpu_centicores"] == 50
@@ -178,7 +178,7 @@ def test_a_quota_names_used_wanted_and_limit(live: Site, tmp_path: Path) -> None
     live.cli("user", "quota", "ann", "--cores", "default")
 
 
-def test_a_drained_node_takes_nothing_until_it_is_let(live: Site) -> None:
+def test_drained_node_takes_no_work_until_the_drain_is_lifted(live: Site) -> None:
     service, task = (
         working.deploy(live, tree(0.3)),
         working.deploy(live, tree(0.3, kind="task", command="while ! [ -e /tmp/go ]; do sleep 0.1; done")),
@@ -260,7 +260,7 @@ def test_each_quota_is_refused_with_its_numbers(live: Site) -> None:
     assert again["errors"][0]["hint"]
 
 
-def test_cancel_while_it_waits_to_restart_and_while_it_stops(live: Site) -> None:
+def test_cancel_works_during_restart_backoff_and_while_stopping(live: Site) -> None:
     fails = tree(0.1, kind="task", command="exit 3", failure_recovery="one_for_one")
     fails["allocations"]["one"]["restart"] = {"max": 9, "within": "10m", "backoff": "5m", "backoff_max": "5m"}
     restarting = working.deploy(live, fails)
@@ -286,7 +286,7 @@ def test_cancel_while_it_waits_to_restart_and_while_it_stops(live: Site) -> None
     assert len(asked) == 1, asked
 
 
-def test_cancel_at_any_moment_of_a_start(live: Site) -> None:
+def test_cancel_works_at_any_moment_of_a_start(live: Site) -> None:
     phases = set()
     for step in range(8):
         deployment = working.deploy(live, tree(0.1))
@@ -312,7 +312,7 @@ def _starting(site: Site, deployment: str) -> bool:
     return any(item["progress"] for item in shown["Allocations"])
 
 
-def test_plan_queue_quota_and_drain_on_pages(live: Site) -> None:
+def test_plan_queue_quota_and_drain_work_in_the_browser(live: Site) -> None:
     live.cli("user", "quota", "admin", "--deployments", "50", "--memory", "2GiB")
     first = working.deploy(live, tree(0.8))
     working.reached(live, first, "Running")

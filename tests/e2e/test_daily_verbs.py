@@ -125,7 +125,7 @@ OPTIONAL = {"brotli", "_brotli", "backports"}
         ("exec daily web true", {"websockets"}),
     ],
 )
-def test_a_daily_verb_loads_only_the_libraries_that_it_needs(
+def test_everyday_command_imports_only_the_libraries_it_needs(
     project: Project, tmp_path: Path, line: str, libraries: set[str]
 ) -> None:
     """Loading is most of a verb's time, which the bench `nomad` measures."""
@@ -139,7 +139,7 @@ def test_a_daily_verb_loads_only_the_libraries_that_it_needs(
     assert ("asyncio" in packages) == ("websockets" in libraries)
 
 
-def test_the_logs_of_all_are_merged_by_time_and_that_of_one_stays_plain(project: Project) -> None:
+def test_logs_of_all_services_are_merged_by_time_and_a_single_log_has_no_prefix(project: Project) -> None:
     assert project.dms("logs") == "db  | db start 1\nweb | web one\n"
     assert project.dms("logs", "daily") == "== node1.db\ndb start 1\n== node1.web\nweb one\n"
     assert project.dms("logs", "web") == project.dms("logs", "daily", "web") == "web one\n"
@@ -147,7 +147,7 @@ def test_the_logs_of_all_are_merged_by_time_and_that_of_one_stays_plain(project:
     assert [one["Stdout"] for one in answers.values()] == ["db start 1\n", "web one\n"]
 
 
-def test_a_one_off_has_what_its_service_has_and_leaves_the_deployment_alone(project: Project) -> None:
+def test_one_off_inherits_its_services_settings_and_leaves_the_deployment_unchanged(project: Project) -> None:
     before = project.settled()
     assert project.dms("run", "--service", "migrate", "--rm") == "start\n"
     script = "wget -qO- http://db:5000/starts; echo $STEP $KEY; cat; echo kept > /notes/n; exit 7"
@@ -164,7 +164,7 @@ def test_a_one_off_does_not_answer_to_the_name_of_its_service(project: Project) 
     assert said == "start\n" * 6
 
 
-def test_somebody_else_cannot_join_the_network_of_a_deployment(project: Project) -> None:
+def test_other_user_cannot_join_the_network_of_a_deployment(project: Project) -> None:
     site = project.site
     site.cli("user", "add", "intruder", "--role", "deployer")
     token = site.json("user", "token", "intruder")["token"]
@@ -187,7 +187,7 @@ def test_somebody_else_cannot_join_the_network_of_a_deployment(project: Project)
     assert "its owner has no deployment" in done.stdout
 
 
-def test_following_goes_on_over_a_restart_in_order_an_update_and_a_stop(project: Project) -> None:
+def test_followed_logs_continue_over_an_ordered_restart_an_update_and_a_stop(project: Project) -> None:
     with following(project) as every, following(project, "web") as one:
         assert every.stdout is not None and one.stdout is not None
         assert {every.stdout.readline(), every.stdout.readline()} == {"db  | db start 1\n", "web | web one\n"}

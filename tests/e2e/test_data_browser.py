@@ -122,7 +122,7 @@ def test_uploaded_data_goes_through_prepare_grid_and_merge(member: Visitor, tmp_
     looked_at(member, "volume-download")
 
 
-def test_work_that_does_not_fit_waits_unless_the_box_is_cleared(member: Visitor) -> None:
+def test_work_that_does_not_fit_is_queued_unless_the_checkbox_is_cleared(member: Visitor) -> None:
     page = member.open("/deployments/new/")
     title = page.locator("#deployment-head .page-title")
     fill_job(page, "holder", "trap exit TERM; sleep 600 & wait", cores="0.7")

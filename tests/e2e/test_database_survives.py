@@ -50,7 +50,7 @@ def client(engine: OwnEngine) -> Iterator[docker.DockerClient]:
         yield made
 
 
-def test_every_row_is_still_there(
+def test_rows_in_an_unnamed_volume_survive_restarts_and_replacement(
     site: Site, engine: OwnEngine, client: docker.DockerClient, tmp_path: Path
 ) -> None:
     image, file = postgres_image.build(client), tmp_path / "compose.yaml"

@@ -120,11 +120,11 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize("line", ELSEWHERE)
-def test_a_line_that_cannot_work_names_the_command_that_does(typed: Shell, line: str) -> None:
+def test_unsupported_docker_command_names_the_dms_equivalent(typed: Shell, line: str) -> None:
     assert f"./dms {ELSEWHERE[line]}" in typed(line, code=2)
 
 
-def test_the_first_lines_run_a_container_to_its_end(typed: Shell) -> None:
+def test_getting_started_commands_run_a_container_to_completion(typed: Shell) -> None:
     assert re.fullmatch(r"dms \S+\nmachine .*\n", typed("docker version  # more"))
     assert "--cpus" in typed("docker help run  # more")
     assert typed("docker run hello-world  # more") == "Hello from Docker!\n"
@@ -139,7 +139,7 @@ def test_the_first_lines_run_a_container_to_its_end(typed: Shell) -> None:
     assert typed(f"docker rm {' '.join(ended)}").count("is deleted") == 2
 
 
-def test_a_server_is_started_looked_at_and_removed(typed: Shell) -> None:
+def test_server_is_started_inspected_and_removed(typed: Shell) -> None:
     port = free_port()
     key = typed(
         f"docker run -d -p 127.0.0.1:{port}:80 --name welcome docker/welcome-to-docker  # more"
@@ -196,7 +196,7 @@ def test_options_override_the_defaults_of_an_image(typed: Shell, folder: Path) -
     assert typed(f"docker logs -f {key}") == "password secret\n"
 
 
-def test_a_volume_begins_with_its_first_use_and_is_inspected(typed: Shell) -> None:
+def test_volume_is_created_on_first_use_and_can_be_inspected(typed: Shell) -> None:
     typed("docker run --rm -v todo-db:/etc/todos alpine touch /etc/todos/todo.db  # more")
     assert re.search(r"volume: +todo-db\n", typed("docker volume inspect todo-db"))
 
@@ -214,7 +214,7 @@ def test_run_with_a_terminal_gives_a_shell_and_its_exit_code(typed: Shell) -> No
         assert short.ended() == 0
 
 
-def test_the_lines_of_compose_bring_a_project_up_and_down(typed: Shell, folder: Path) -> None:
+def test_compose_commands_bring_a_project_up_and_down(typed: Shell, folder: Path) -> None:
     (folder / "compose.yaml").write_text(COMPOSE)
     assert typed("docker compose up -d").startswith("composetest  Running")
     assert re.findall(r"^(\w+) +1 +Running", typed("docker compose ps  # more"), re.MULTILINE) == [

@@ -26,7 +26,7 @@ services:
 
 
 @pytest.mark.timeout(400)
-def test_the_socket_is_refused_allowed_and_withdrawn(tmp_path):
+def test_engine_socket_is_refused_until_allowed_and_again_after_withdrawal(tmp_path):
     file = tmp_path / "compose.yaml"
     file.write_text(FILE.replace("FOLDER", str(tmp_path / "data")))
     with (

@@ -89,7 +89,7 @@ def test_every_example_is_valid_and_accounted_for(onboarded: Site) -> None:
 
 
 @pytest.mark.parametrize("name", ["hello", "hello-process"])
-def test_hello_says_hello(onboarded: Site, deploy: Any, name: str) -> None:
+def test_hello_example_prints_its_greeting(onboarded: Site, deploy: Any, name: str) -> None:
     if name == "hello-process":
         require("bwrap")
     shown = deploy(name, wanted="Completed")
@@ -124,18 +124,18 @@ def test_the_client_fetches_the_servers_page(onboarded: Site, deploy: Any) -> No
     assert onboarded.json("show", shown["id"])["status"] == "Running"
 
 
-def test_a_node_without_a_location_is_not_where_it_is_accepted(deploy: Any) -> None:
+def test_location_example_is_not_placed_on_a_node_without_a_location(deploy: Any) -> None:
     shown = deploy("multi-node", wanted="Failed")
     assert "Europe or North America" in shown["reason"]
 
 
-def test_one_machine_is_not_enough_for_what_is_spread(deploy: Any) -> None:
+def test_spread_example_is_refused_on_a_single_machine(deploy: Any) -> None:
     shown = deploy("two-sites", wanted="Failed")
     assert "spread" in {reason["check"] for reason in shown["reasons"]}
     assert "too few providers" in shown["reason"]
 
 
-def test_both_nodes_run_where_the_owner_has_said_where_it_is(onboarded: Site, deploy: Any) -> None:
+def test_both_ensemble_nodes_run_once_the_owner_sets_the_location(onboarded: Site, deploy: Any) -> None:
     node_settings(onboarded, location={"continent": "Europe"})
     try:
         shown = deploy("multi-node", wanted="Running")

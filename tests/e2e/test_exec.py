@@ -109,7 +109,7 @@ def audited(site: Site, outcome: str) -> list[dict[str, Any]]:
     return items
 
 
-def test_pipes_are_binary_and_the_code_comes_back(site: Site, name: str) -> None:
+def test_exec_pipes_binary_data_and_returns_the_exit_code(site: Site, name: str) -> None:
     blob = os.urandom(BLOB_BYTES)
     done = piped(site, name, "--", "sh", "-c", "cat; echo err >&2; exit 7", data=blob)
     assert (done.returncode, done.stderr) == (7, b"err\n")
@@ -120,7 +120,7 @@ def test_pipes_are_binary_and_the_code_comes_back(site: Site, name: str) -> None
     assert run(site, name, stdin="echo in $((40+2)); exit 4\n").stdout == "in 42\n"
 
 
-def test_other_sites_by_address_and_json(site: Site, name: str, tmp_path: Path) -> None:
+def test_exec_works_with_a_site_url_and_json_output(site: Site, name: str, tmp_path: Path) -> None:
     elsewhere = Site(tmp_path / "home", site.environment)
     where = ("--url", site.url, "--token", site.token)
     done = run(elsewhere, *where, name, "--", "sh", "-c", 'echo "$1"', "sh", "--help")
@@ -130,7 +130,9 @@ def test_other_sites_by_address_and_json(site: Site, name: str, tmp_path: Path) 
     assert lines == [{"stream": "stdout", "text": "hi\n"}, {"exit_code": 3, "reason": ""}]
 
 
-def test_a_real_terminal(site: Site, name: str, places: dict[str, str]) -> None:
+def test_exec_gives_a_real_terminal_with_its_size_and_exit_code(
+    site: Site, name: str, places: dict[str, str]
+) -> None:
     with closing(pseudo(site, name, rows=31, columns=97)) as shell:
         shell.type("stty size; echo rea''dy $TERM\n")
         assert "31 97" in shell.until("ready xterm")
@@ -153,7 +155,7 @@ def test_a_real_terminal(site: Site, name: str, places: dict[str, str]) -> None:
         assert not shell.raw()
 
 
-def test_ctrl_c_goes_inside_without_a_terminal_too(site: Site, name: str) -> None:
+def test_ctrl_c_is_forwarded_without_a_terminal_too(site: Site, name: str) -> None:
     script = "trap 'echo caught; exit 5' INT; echo on; while :; do sleep 0.1; done"
     environment = {**os.environ, "DMS_HOME": str(site.home)}
     line = [str(ROOT / "dms"), "exec", name, "--", "sh", "-c", script]
@@ -165,7 +167,7 @@ def test_ctrl_c_goes_inside_without_a_terminal_too(site: Site, name: str) -> Non
         assert running.wait(60) == 5
 
 
-def test_our_own_failures_are_125(site: Site, places: dict[str, str]) -> None:
+def test_failures_of_exec_itself_exit_with_125(site: Site, places: dict[str, str]) -> None:
     done = run(site, "no-such-deployment", "--", "true")
     assert done.returncode == 125
     assert "no-such-deployment not found" in done.stderr
@@ -183,7 +185,7 @@ def test_our_own_failures_are_125(site: Site, places: dict[str, str]) -> None:
     assert run(site, "--url", site.url, "--token", carol, "in-docker", "--", "true").returncode == 125
 
 
-def test_a_ticket_is_good_once_and_for_its_owner_alone(site: Site, places: dict[str, str]) -> None:
+def test_exec_ticket_is_single_use_and_only_for_its_owner(site: Site, places: dict[str, str]) -> None:
     deployment = places["process"]
     path = ticket(site, deployment, "sleep", "1").json()["Path"]
     with pytest.raises(InvalidStatus):
@@ -197,7 +199,7 @@ def test_a_ticket_is_good_once_and_for_its_owner_alone(site: Site, places: dict[
             assert json.loads(second.recv())["error"]["type"].endswith("ticket_spent")
 
 
-def test_closing_the_socket_ends_what_runs_inside(site: Site, name: str, places: dict[str, str]) -> None:
+def test_closing_the_socket_ends_the_command(site: Site, name: str, places: dict[str, str]) -> None:
     deployment = places[name.removeprefix("in-")]
     path = ticket(site, deployment, "sh", "-c", "trap '' HUP; sleep 7001; :", TTY=True).json()["Path"]
     with opened(site, path) as socket:
@@ -210,7 +212,7 @@ def test_closing_the_socket_ends_what_runs_inside(site: Site, name: str, places:
     )
 
 
-def test_a_flood_is_held_up(site: Site, name: str, places: dict[str, str]) -> None:
+def test_output_flood_is_throttled_by_a_slow_reader(site: Site, name: str, places: dict[str, str]) -> None:
     """A reader that does not read: the command waits, the site's memory does not grow."""
     deployment = places[name.removeprefix("in-")]
     web = psutil.Process(int(process(site, "web")["pid"]))
@@ -235,7 +237,7 @@ def test_a_flood_is_held_up(site: Site, name: str, places: dict[str, str]) -> No
         socket.send(b"\x03")
 
 
-def test_who_did_what_is_written_down(site: Site, places: dict[str, str]) -> None:
+def test_exec_is_recorded_in_the_audit_log_and_timeline(site: Site, places: dict[str, str]) -> None:
     run(site, "in-process", "--", "sh", "-c", "echo noted; exit 6")
     ended, asked = audited(site, "allowed")[:2]
     assert asked["request"]["Command"] == ["sh", "-c", "echo noted; exit 6"]
@@ -247,7 +249,7 @@ def test_who_did_what_is_written_down(site: Site, places: dict[str, str]) -> Non
     assert any(event["text"].startswith("exec by admin in here.one: sh -c") for event in events)
 
 
-def test_nothing_stays_when_the_web_process_is_killed(site: Site, places: dict[str, str]) -> None:
+def test_no_exec_process_survives_a_killed_web_process(site: Site, places: dict[str, str]) -> None:
     shells = [pseudo(site, f"in-{place}", "--", "sh", "-c", "echo on; sleep 7002; :") for place in places]
     for shell in shells:
         shell.until("on")
@@ -271,7 +273,7 @@ def test_nothing_stays_when_the_web_process_is_killed(site: Site, places: dict[s
     )
 
 
-def test_the_end_of_the_allocation_ends_it_and_says_so(site: Site) -> None:
+def test_exec_ends_when_its_allocation_ends(site: Site) -> None:
     for executor in ("docker", "process"):
         deployment = deploy(site, ensemble(LIVES, executor=executor), Name=f"short-{executor}")
         reached(site, deployment, "Running")
@@ -284,7 +286,7 @@ def test_the_end_of_the_allocation_ends_it_and_says_so(site: Site) -> None:
         assert run(site, f"short-{executor}", "--", "true").returncode == 125
 
 
-def test_the_stop_of_the_site_ends_terminals(site: Site, places: dict[str, str]) -> None:
+def test_stopping_the_site_ends_open_terminals(site: Site, places: dict[str, str]) -> None:
     """The last one: the site is another one afterwards."""
     shells = [pseudo(site, f"in-{place}", "--", "sh", "-c", "echo on; sleep 7004; :") for place in places]
     try:

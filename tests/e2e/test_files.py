@@ -44,7 +44,7 @@ def cp(site: Site, *words: str, data: bytes = b"") -> subprocess.CompletedProces
 
 
 @pytest.mark.ci
-def test_a_folder_goes_there_and_back_unchanged(site: Site, deployment: str, tmp_path: Path) -> None:
+def test_folder_is_copied_in_and_out_unchanged(site: Site, deployment: str, tmp_path: Path) -> None:
     source = tmp_path / "work"
     (source / "empty").mkdir(parents=True)
     (source / "large").write_bytes(os.urandom(5 << 20))
@@ -74,7 +74,9 @@ def test_a_folder_goes_there_and_back_unchanged(site: Site, deployment: str, tmp
 
 
 @pytest.mark.parametrize("folder", ["/tmp", "/data"])
-def test_an_upload_knows_what_was_just_written_and_deleted(site: Site, tmp_path: Path, folder: str) -> None:
+def test_upload_disk_check_counts_recent_writes_and_deletions(
+    site: Site, tmp_path: Path, folder: str
+) -> None:
     stays = "trap exit TERM; while :; do sleep 0.2; done"
     made = deploy(site, ensemble(stays, disk="16MiB", volumes=["tight:/data"]))
     reached(site, made, "Running")
@@ -127,7 +129,7 @@ def test_results_of_an_earlier_attempt_can_be_copied_after_a_start_that_began_em
     assert "does not have the results of attempt 9" in missing.stderr
 
 
-def test_files_of_people_are_data_for_the_site(site: Site, deployment: str) -> None:
+def test_user_files_are_served_as_sandboxed_downloads(site: Site, deployment: str) -> None:
     base = f"/allocations/{deployment}_here.one/files/"
     with client_of(site, site.token) as http:
         for name in ("page.html", "picture.svg"):
@@ -150,7 +152,7 @@ def test_files_of_people_are_data_for_the_site(site: Site, deployment: str) -> N
         assert http.get(base, params={"path": "/proc/1/root"}).status_code == 409
 
 
-def test_a_browser_shows_uploads_and_deletes(
+def test_browser_lists_uploads_and_deletes_files(
     site: Site, deployment: str, window: Visitor, tmp_path: Path
 ) -> None:
     page = window.open(f"/deployments/{deployment}/")

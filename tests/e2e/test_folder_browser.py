@@ -36,7 +36,7 @@ def test_browser_says_that_it_applies_no_ignore_file(window: Visitor, folder: Pa
     expect(page.locator("#folder-state")).to_have_text("not uploaded")
 
 
-def test_a_folder_is_in_the_container(window: Visitor, folder: Path) -> None:
+def test_folder_chosen_in_the_browser_appears_in_the_container(window: Visitor, folder: Path) -> None:
     require("docker")
     page = window.open("/deployments/new/")
     page.get_by_label("Image", exact=True).fill("dms.local/base:1")

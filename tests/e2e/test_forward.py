@@ -93,7 +93,7 @@ def _quiet(port: int) -> bytes:
         return b""
 
 
-def test_a_port_on_which_nothing_listens_is_told_at_once(site: Site, deployment: str) -> None:
+def test_port_without_a_listener_is_reported_immediately(site: Site, deployment: str) -> None:
     with forwarded(site, "echoes", "0:9999") as (port, command):
         assert command.stderr is not None
         assert "nothing listens on port 9999 of one" in command.stderr.readline()
@@ -101,7 +101,7 @@ def test_a_port_on_which_nothing_listens_is_told_at_once(site: Site, deployment:
         assert "nothing listens on port 9999" in command.stderr.readline()
 
 
-def test_wrong_words_are_explained(site: Site, deployment: str) -> None:
+def test_invalid_arguments_and_busy_local_port_are_explained(site: Site, deployment: str) -> None:
     for words, text in (
         (("echoes", "http"), "'http' is not a port"),
         (("echoes", "70000"), "'70000' is not a port"),

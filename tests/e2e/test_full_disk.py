@@ -70,7 +70,7 @@ def processes(site: Site) -> dict[str, Any]:
     return {one["name"]: (one["pid"], one["restarts"]) for one in told if one["name"] in SURVIVE}
 
 
-def test_a_full_disk_is_said_and_survived(disk: Path) -> None:
+def test_full_disk_is_reported_and_the_site_recovers(disk: Path) -> None:
     require("cgroup")
     with running_site(SMALL) as site:
         site.cli("onboard", "--cpu", "1", "--ram", "4GiB", "--disk", "32MiB", "--no-gpu")

@@ -198,7 +198,7 @@ def test_job_that_died_of_dead_cuda_resumes_with_its_results(lender, borrower, s
     assert job["status"] == "Completed", job
 
 
-def test_wrong_command_takes_no_card_out(lender, borrower):
+def test_failing_user_command_does_not_mark_a_card_faulty(lender, borrower):
     assert (
         borrower.cli("run", "--yes", "--gpu", "1", IMAGE, "nvidia-container-cli", check=False).returncode
         == 127
@@ -206,7 +206,7 @@ def test_wrong_command_takes_no_card_out(lender, borrower):
     assert "faulty" not in read_statuses(lender)
 
 
-def test_doctor_proves_each_free_card(lender, simulation):
+def test_doctor_tests_each_free_card(lender, simulation):
     simulation.change_card(1, miscalculates=True)
     checks = read_checks(lender)
     assert checks["container"]["ok"] and checks["gpu"]["detail"].startswith("NVIDIA GPU")
@@ -241,7 +241,7 @@ def test_sites_of_0_4_and_0_5_run_gpu_work_for_each_other(lender, simulation, tm
 
 
 @pytest.mark.gpu
-def test_same_journey_on_real_hardware():
+def test_gpu_job_and_sleep_cycle_work_on_real_hardware():
     require("gpu")
     require("docker")
     with lend_machine({}) as (lender, borrower):

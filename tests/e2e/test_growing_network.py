@@ -89,7 +89,7 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
         yield Project(bed, tmp_path_factory.mktemp(NAME) / "compose.yaml")
 
 
-def test_spreading_later_recreates_nothing_and_the_first_request_arrives(project: Project) -> None:
+def test_spreading_later_recreates_no_container_and_the_first_request_succeeds(project: Project) -> None:
     _, second, third = project.bed.sites
     project.apply(db=second)
     before, alone = containers(second, f"{LABEL}.allocation"), project.subnet()
@@ -107,7 +107,7 @@ def test_spreading_later_recreates_nothing_and_the_first_request_arrives(project
     assert spread["routing_table"][spread["dns_records"]["web.internal"]] == peer_of(third)
 
 
-def test_the_first_request_after_a_stop_arrives(project: Project) -> None:
+def test_first_request_after_a_stop_and_start_succeeds(project: Project) -> None:
     before = project.subnet()["cidr"]
     project.cli("stop", NAME)
     wait_for(lambda: project.routers() == [0, 0, 0], what="the end of the routers", timeout_s=WAIT_S)
@@ -115,7 +115,7 @@ def test_the_first_request_after_a_stop_arrives(project: Project) -> None:
     assert (project.fetched("db", "web"), project.subnet()["cidr"]) == ("rows", before)
 
 
-def test_the_last_machine_needs_no_router(project: Project) -> None:
+def test_deployment_shrunk_to_one_machine_needs_no_router(project: Project) -> None:
     project.apply(db=project.bed.sites[1])
     wait_for(lambda: project.routers() == [0, 0, 0], what="the end of the routers", timeout_s=WAIT_S)
     assert project.fetched("db", "db.internal") == "rows"

@@ -120,7 +120,7 @@ def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Pat
 
 
 @pytest.mark.parametrize("words", BROKEN)
-def test_a_broken_deployment_says_what_the_page_quotes_and_apply_fixes_it(
+def test_broken_deployment_prints_the_documented_error_and_apply_fixes_it(
     site: Site, tmp_path: Path, words: str
 ) -> None:
     assert f"| `{words}`" in TROUBLESHOOTING

@@ -200,7 +200,7 @@ def test_only_etcd_and_patroni_can_read_the_key(lab):
         assert readers == ["etcd", "postgres"], host.name
 
 
-def test_etcd_and_patroni_have_the_weight_of_the_site(lab):
+def test_etcd_and_patroni_have_the_same_cpu_weight_as_the_site(lab):
     for host in lab.hosts:
         weights = typed(host, "systemctl show --value --property CPUWeight dms etcd patroni").split()
         assert weights == ["2000"] * 3, host.name

@@ -28,7 +28,7 @@ def named(shown: dict[str, Any], name: str) -> dict[str, Any]:
     return next(item for item in shown["allocations"] if item["name"] == f"here.{name}")
 
 
-def test_a_deployment_waits_for_healthy_and_is_checked_on_after_a_kill(live: Site) -> None:
+def test_deployment_waits_for_healthy_and_checks_resume_after_a_worker_kill(live: Site) -> None:
     check = {
         "type": "http",
         "endpoint": "http://localhost:8080/health",

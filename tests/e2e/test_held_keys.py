@@ -31,7 +31,7 @@ def site() -> Iterator[Site]:
     ],
     ids=lambda words: " ".join(words[:2]),
 )
-def test_commands_leave_signing_to_the_site(site: Site, words: tuple[str, ...]) -> None:
+def test_commands_use_the_running_site_to_sign_without_scrypt(site: Site, words: tuple[str, ...]) -> None:
     done = subprocess.run(
         [sys.executable, "-P", "-c", WITHOUT, *words],
         env={**os.environ, **site.environment, "DMS_HOME": str(site.home)},

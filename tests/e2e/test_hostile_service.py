@@ -80,7 +80,7 @@ def heard(page: Page) -> list[dict[str, Any]]:
     return found
 
 
-def test_a_hostile_service_gets_nothing(window: Visitor) -> None:
+def test_hostile_service_gets_no_login_cookie_or_access_to_other_services(window: Visitor) -> None:
     site = window.site
     with web_image(hostile_service.__file__, tag="dms-test/hostile:1") as image:
         other = opened(window, site, image, "victim")

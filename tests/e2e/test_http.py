@@ -52,7 +52,7 @@ def status_of(site: Site, line: str, headers: str = "", body: str = "") -> int:
         return int(connection.makefile("rb").readline().split()[1])
 
 
-def test_a_request_with_two_lengths_is_refused(site: Site) -> None:
+def test_request_with_conflicting_length_headers_is_refused(site: Site) -> None:
     headers = "Content-Length: 2\r\nTransfer-Encoding: chunked\r\n"
     assert status_of(site, "GET /api/v1/actor/handle", headers, "2\r\n{}\r\n0\r\n\r\n") == 400
 
@@ -61,11 +61,11 @@ def test_a_request_with_two_lengths_is_refused(site: Site) -> None:
     ("line", "status"),
     [("GET http://127.0.0.1/api/v1/actor/handle", 200), ("GET handle", 400), ("CONNECT 127.0.0.1:1", 400)],
 )
-def test_the_target_of_a_request_is_a_path_or_a_url(site: Site, line: str, status: int) -> None:
+def test_request_target_must_be_a_path_or_url(site: Site, line: str, status: int) -> None:
     assert status_of(site, line) == status
 
 
-def test_a_head_that_does_not_end_is_refused_at_its_limit(site: Site) -> None:
+def test_endless_request_header_is_refused_at_the_size_limit(site: Site) -> None:
     assert status_of(site, "GET /api/v1/actor/handle", f"Cookie: a={'b' * 100_000}\r\n") == 200
     start = "GET / HTTP/1.1\r\nCookie: a="
     with socket.create_connection(("127.0.0.1", site.document["port"]), 30) as connection:

@@ -175,7 +175,7 @@ def test_postgresql_and_redis_have_no_network(stack: Stack) -> None:
         assert list(container.attrs["NetworkSettings"]["Networks"]) == ["none"]
 
 
-def test_the_worker_sees_when_the_engine_began(stack: Stack) -> None:
+def test_worker_container_detects_the_engine_start_time(stack: Stack) -> None:
     ask = (
         f"import dmsweb; from {find_engine_start_time.__module__} import {find_engine_start_time.__name__} as find; "
         f"print(find('{ENGINE}'))"
@@ -186,7 +186,7 @@ def test_the_worker_sees_when_the_engine_began(stack: Stack) -> None:
     )
 
 
-def test_a_path_of_the_machine_is_mounted_only_if_the_worker_sees_it(stack: Stack) -> None:
+def test_host_path_is_mounted_only_if_the_worker_container_sees_it(stack: Stack) -> None:
     (stack.folder / "media" / "song").write_text("la la")
     stack.dms("allow", "host_paths")
     stack.deploy("seen", "cat /data/song", str(stack.folder / "media"), kind="task")

@@ -66,7 +66,7 @@ def test_rest_starts_stops_and_deletes_a_service(site, executor):
         assert api.get("/deployments/by-rest/").status_code == 404
 
 
-def test_websockets_show_the_log_of_a_service_and_that_the_admin_stops_it(site, executor):
+def test_websockets_stream_a_service_log_and_announce_its_stop_by_the_admin(site, executor):
     deployment = deploy(site, ensemble(SERVICE, executor=executor))
     reached(site, deployment, "Running")
     (allocation,) = site.read("/allocations/", deployment=deployment)["items"]

@@ -94,7 +94,7 @@ def test_keys_come_from_hex_and_from_another_keystore(tmp_path: Path) -> None:
         (("new", "x", "--type", "rsa"), None, 2, "usage"),
     ],
 )
-def test_what_is_no_key_leaves_none(
+def test_invalid_key_input_creates_no_key_file(
     tmp_path: Path, words: tuple[str, ...], stdin: str | None, code: int, kind: str
 ) -> None:
     home = Site(tmp_path / "home")

@@ -84,7 +84,7 @@ def test_a_killed_worker_is_replaced_and_loses_nothing(
     assert unharmed(live, services) == before
 
 
-def test_a_killed_broker_loses_wake_ups_and_no_work(live: Site, services: dict[str, str]) -> None:
+def test_killed_broker_loses_wakeups_but_no_work(live: Site, services: dict[str, str]) -> None:
     before = unharmed(live, services)
     pid = working.kill(live, "redis")
     submitted = [
@@ -96,7 +96,7 @@ def test_a_killed_broker_loses_wake_ups_and_no_work(live: Site, services: dict[s
     assert unharmed(live, services) == before
 
 
-def test_a_worker_killed_while_it_stops_a_crowd_leaves_nobody_behind(live: Site) -> None:
+def test_worker_killed_while_stopping_many_allocations_still_stops_all(live: Site) -> None:
     names = [f"a{number}" for number in range(CROWD)]
     one = working.ensemble("sleep 600", executor="process")["allocations"]["one"]
     one["resources"]["cpu"]["cores"] = 0.01
@@ -116,7 +116,7 @@ def test_a_worker_killed_while_it_stops_a_crowd_leaves_nobody_behind(live: Site)
     assert {item["attempt"] for item in ended} == {1}
 
 
-def test_services_outlive_the_site_and_are_taken_over(live: Site, services: dict[str, str]) -> None:
+def test_services_outlive_a_site_restart_and_are_adopted(live: Site, services: dict[str, str]) -> None:
     before = unharmed(live, services)
     live.cli("down")
     assert working.containers(services["docker"]) == before["containers"]

@@ -26,20 +26,20 @@ def site() -> Iterator[Site]:
         working.leave_nothing(running)
 
 
-def test_each_process_has_its_line_and_its_log(site: Site) -> None:
+def test_each_process_has_a_status_entry_and_its_own_log(site: Site) -> None:
     status = site.json("status")
     names = {one["name"] for one in status["processes"] if one["state"] == "running"}
     assert status["ready"] and names >= {"web", "web-2", "worker", "worker-2"}
     assert '"process": "worker-2"' in site.log("worker-2") and '"process": "web-2"' in site.log("web-2")
 
 
-def test_other_numbers_are_refused_while_the_site_runs(site: Site) -> None:
+def test_different_process_counts_are_refused_while_the_site_runs(site: Site) -> None:
     assert "already running" in site.up(*MANY).stdout
     refused = site.up("--web", "3", check=False)
     assert refused.returncode and "is 2, not 3" in refused.stderr
 
 
-def test_either_web_process_answers_alone_and_counts_for_both(site: Site) -> None:
+def test_either_web_process_serves_alone_and_reports_shared_counters(site: Site) -> None:
     def counted() -> float:
         headers = {"Authorization": f"Bearer {site.token}"}
         text = httpx.get(f"{site.url}/metrics", headers=headers, timeout=60, trust_env=False).text

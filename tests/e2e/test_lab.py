@@ -127,7 +127,7 @@ def told(site: Site) -> dict[tuple[str, str, str], float]:
     }
 
 
-def test_the_sums_are_those_of_the_containers(lab: Site) -> None:
+def test_usage_totals_match_the_containers(lab: Site) -> None:
     last: list[Any] = []
 
     def agree() -> bool:
@@ -141,7 +141,7 @@ def test_the_sums_are_those_of_the_containers(lab: Site) -> None:
         print(*last, sep="\n")
 
 
-def test_one_click_says_who_fills_a_machine(lab: Site) -> None:
+def test_usage_page_shows_who_fills_a_machine_in_one_click(lab: Site) -> None:
     wait_for(
         lambda: lab.ask("/dms/node/usage/list", By="deployment")["Total"] == 40, timeout_s=60, what="usage"
     )
@@ -159,7 +159,7 @@ def test_one_click_says_who_fills_a_machine(lab: Site) -> None:
 
 
 @pytest.mark.parametrize(("width", "theme"), [(1440, "dark"), (390, "light")])
-def test_full_pages_are_accessible_and_fit(lab: Site, width: int, theme: str) -> None:
+def test_pages_with_much_data_are_accessible_and_do_not_overflow(lab: Site, width: int, theme: str) -> None:
     nodes = [f"/nodes/{node['id']}/" for node in lab.read("/nodes/")["items"]]
     lists = ["/", "/deployments/", "/nodes/", "/people/", "/teams/", "/queue/", "/audit/", "/admin/"]
     usage = [f"/usage/?by={by}" for by in ("person", "team", "deployment", "deployment&period=week")]

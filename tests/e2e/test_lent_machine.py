@@ -98,7 +98,7 @@ def test_a_guest_reaches_only_the_internet_and_the_owner_everything(
     shut(lent.owner, own)
 
 
-def test_the_owner_opens_and_closes_addresses_for_a_guest_that_runs(lent: Lent, work: str) -> None:
+def test_owner_allows_and_withdraws_addresses_for_a_running_guest(lent: Lent, work: str) -> None:
     whom = ("--for", lent.guest.did)
     for command, places in (
         (("allow", BEYOND[0]), {"internet", BEYOND[0]}),
@@ -111,14 +111,14 @@ def test_the_owner_opens_and_closes_addresses_for_a_guest_that_runs(lent: Lent, 
         lent.comes_to_reach(work, places)
 
 
-def test_an_ensemble_can_ask_for_no_way_out(lent: Lent, tmp_path: Path) -> None:
+def test_egress_none_blocks_all_outgoing_traffic(lent: Lent, tmp_path: Path) -> None:
     for site in lent.bed.sites:
         key = deploy(site, lent.ensemble(tmp_path, egress="none"))["id"]
         assert lent.reached(key) == set()
         shut(site, key)
 
 
-def test_a_guest_cannot_change_the_rules(lent: Lent, work: str) -> None:
+def test_guest_cannot_change_the_firewall_rules(lent: Lent, work: str) -> None:
     asked = ("actor", "cmd", "/dms/firewall/set", "--dest", lent.owner.did)
     done = lent.guest.cli(*asked, '{"For": "guests", "Reach": "everything"}', check=False)
     assert done.returncode and "capability" in done.stderr, done.stderr

@@ -18,7 +18,7 @@ SCRIPT = (
 )
 
 
-def test_a_whole_log_is_searched_and_goes_with_its_deployment(site: Site, browser: Browser) -> None:
+def test_whole_log_is_searchable_and_deleted_with_its_deployment(site: Site, browser: Browser) -> None:
     key = deploy(site, ensemble(SCRIPT, kind="task", executor="process"))
     reached(site, key, "Completed")
     found = site.cli("logs", key, "--search", "NEEDLE", "--ignore-case", "--timestamps").stdout

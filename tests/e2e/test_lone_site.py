@@ -22,7 +22,7 @@ def site() -> Iterator[Site]:
         yield running
 
 
-def test_everything_that_reads_without_arguments_answers(site: Site) -> None:
+def test_all_read_behaviors_without_arguments_work_on_a_lone_site(site: Site) -> None:
     behaviors = [
         entry.path
         for entry in REGISTRY

@@ -156,7 +156,7 @@ def in_volume(site: Site, script: str) -> str:
     ).stdout
 
 
-def test_a_damaged_repository_fails_the_proof_and_the_operator_is_told(tmp_path: Path) -> None:
+def test_damaged_repository_fails_the_restore_test_and_notifies_the_operator(tmp_path: Path) -> None:
     with with_a_volume(tmp_path) as (site, key):
         site.cli("backups", "now")
         assert proved(site)["Summary"].startswith("restored and compared the site and 1 volume")
@@ -219,7 +219,7 @@ def test_the_schedule_outlives_a_killed_worker_and_old_backups_are_pruned(tmp_pa
         assert sum(path.stat().st_size for path in tmp_path.glob("data/*/*")) < 2_000_000
 
 
-def test_large_volumes_take_turns_and_a_lost_disk_or_snapshot_is_a_fault(tmp_path: Path) -> None:
+def test_large_volumes_are_verified_in_turns_and_a_lost_disk_or_snapshot_is_reported(tmp_path: Path) -> None:
     folder = tmp_path / "disk"
     with with_a_volume(folder, {"DMS_BACKUP_PROOF_BYTES": "1000"}) as (site, _):
         site.cli("run", "--cpu", "0.1", "-v", "more:/data", IMAGE, "--", "cp", "/bin/sh", "/data/")
@@ -243,7 +243,7 @@ def test_large_volumes_take_turns_and_a_lost_disk_or_snapshot_is_a_fault(tmp_pat
         assert site.json("backups", "now")["State"] == "done"
 
 
-def test_the_page_sets_up_backups_and_follows_the_first_one_and_its_proof(tmp_path: Path) -> None:
+def test_page_sets_up_backups_and_shows_the_first_backup_and_restore_test(tmp_path: Path) -> None:
     require("restic")
     with running_site() as site, chromium() as browser, visitor(browser, site, width=390) as window:
         log_in(window)

@@ -26,7 +26,7 @@ def containers_of(deployment_id: str) -> list[str]:
 
 
 @pytest.mark.ci
-def test_a_task_runs_to_its_end_and_everybody_agrees(site: Site) -> None:
+def test_task_completes_and_all_interfaces_show_the_same_result(site: Site) -> None:
     require("docker")
     answer = site.json("deploy", "-f", str(EXAMPLES / "hello.yaml"), "--wait")
     assert answer["status"] == "Completed", answer
@@ -84,7 +84,7 @@ def test_a_client_reaches_a_server_by_its_name(site: Site) -> None:
     assert site.json("show", answer["id"])["status"] == "Completed"
 
 
-def test_what_does_not_fit_says_every_number(site: Site, tmp_path: Path) -> None:
+def test_oversized_deployment_reports_needed_and_available_amounts(site: Site, tmp_path: Path) -> None:
     spec = tmp_path / "big.yaml"
     spec.write_text(
         "allocations:\n  big:\n    type: task\n    executor: docker\n"

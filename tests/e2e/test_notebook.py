@@ -120,7 +120,7 @@ def opened(window: Visitor, deployment: str) -> Page:
 
 
 @pytest.mark.parametrize("place", [pytest.param("here", marks=pytest.mark.soak), "on a joined site"])
-def test_new_people_work_in_one_notebook(
+def test_newly_invited_users_share_one_notebook(
     sites: tuple[Site, Site], browser: Browser, image: str, place: str
 ) -> None:
     site = sites[0] if place != "here" else sites[1]

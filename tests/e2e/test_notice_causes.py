@@ -69,7 +69,7 @@ def named(name: str, command: str, kind: str = "task", **changes: Any) -> dict[s
     return working.ensemble(command, kind=kind, **changes) | {"metadata": {"name": name}}
 
 
-def test_only_the_runs_that_nobody_watches_are_told(
+def test_only_unwatched_runs_send_notices(
     site: Site, listener: Listener, window: Visitor, tmp_path: Path
 ) -> None:
     done = site.cli("run", "--name", "attached", *SMALL, working.IMAGE, "sh", "-c", "exit 3", check=False)
@@ -92,7 +92,7 @@ def test_only_the_runs_that_nobody_watches_are_told(
     assert [listener.about(name) for name in ("attached", "waited", "shown")] == [[], [], []]
 
 
-def test_an_end_is_told_although_the_site_and_the_receiver_were_down(site: Site, listener: Listener) -> None:
+def test_end_notice_is_delivered_after_site_and_receiver_were_down(site: Site, listener: Listener) -> None:
     listener.hooks.down()
     working.reached(site, working.deploy(site, named("night", "exit 1")), "Failed")
     working.kill(site, working.node_worker(site))
@@ -110,7 +110,7 @@ def test_an_end_is_told_although_the_site_and_the_receiver_were_down(site: Site,
     listener.hears("night", "failed")
 
 
-def test_the_troubles_of_services_are_one_notice_each(site: Site, listener: Listener) -> None:
+def test_each_service_problem_sends_one_notice(site: Site, listener: Listener) -> None:
     restart = {"max": 1000, "backoff": "1s", "backoff_max": "1s"}
     loop = working.deploy(
         site, named("loop", "exit 1", "service", failure_recovery="one_for_one", restart=restart)
@@ -137,7 +137,7 @@ def test_the_troubles_of_services_are_one_notice_each(site: Site, listener: List
     assert (listener.about("loop"), listener.about("web")) == (["restarting"], ["went_back", "must_move"])
 
 
-def test_the_operator_hears_of_a_grant_and_of_a_site_that_went_silent(site: Site, listener: Listener) -> None:
+def test_operator_is_notified_of_an_expiring_grant_and_a_silent_site(site: Site, listener: Listener) -> None:
     site.ask("/dms/user/add", Name="bob", Role="deployer")
     site.cli("cap", "grant", "bob", "/public", "--expiry", "60s")
     with running_site() as other:

@@ -35,7 +35,7 @@ def complete(site: Site) -> None:
     reached(site, deploy(site, ensemble("true", kind="task", executor="process")), "Completed")
 
 
-def test_a_request_is_followed_through_every_process(observed: Site) -> None:
+def test_request_id_appears_in_the_logs_of_every_process(observed: Site) -> None:
     tree = json.dumps(ensemble("echo hi; sleep 600", executor="process"))
     with client_of(observed, observed.token) as http:
         answer = http.post(
@@ -60,7 +60,7 @@ def test_a_request_is_followed_through_every_process(observed: Site) -> None:
     shut_down(observed, key)
 
 
-def test_lines_of_all_processes_go_to_a_collector_that_may_die(observed: Site) -> None:
+def test_logs_of_all_processes_reach_a_collector_and_tolerate_its_death(observed: Site) -> None:
     with collector() as target:
         observed.cli("logger", "--otlp", target.url, "--interval", "1", "--api-key", "k", "--level", "info")
 
@@ -120,7 +120,7 @@ def test_a_trace_has_a_behavior_its_tasks_and_the_executor(observed: Site) -> No
     assert observed.json("logger")["traces"] == ""
 
 
-def test_the_figures_are_of_all_processes_and_for_those_who_may(observed: Site) -> None:
+def test_metrics_cover_all_processes_and_require_authorization(observed: Site) -> None:
     def figures() -> dict[str, float]:
         answer = httpx.get(
             f"{observed.url}/metrics",

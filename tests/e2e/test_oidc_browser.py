@@ -60,7 +60,9 @@ def log_out(window: Visitor) -> None:
     window.page.get_by_role("button", name="Continue with Acme").wait_for()
 
 
-def test_a_provider_vouches_for_people(site: Site, phone: Visitor, provider: RunningProvider) -> None:
+def test_people_log_in_through_an_oidc_provider(
+    site: Site, phone: Visitor, provider: RunningProvider
+) -> None:
     page = phone.open("/login/")
     fine(phone)
     page.get_by_role("button", name="Continue with Acme").click()
@@ -87,7 +89,7 @@ def test_a_provider_vouches_for_people(site: Site, phone: Visitor, provider: Run
     page.wait_for_selector(".avatar-button")
 
 
-def test_who_has_an_account_connects_it_and_a_dead_provider_is_said(
+def test_existing_account_links_to_the_provider_and_an_outage_is_reported(
     site: Site, phone: Visitor, provider: RunningProvider
 ) -> None:
     log_in(phone)

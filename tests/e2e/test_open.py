@@ -156,9 +156,7 @@ def test_messages_of_websockets_pass_unchanged(service: Service) -> None:
         service.socket("/socket", origin=Origin(f"http://other.localhost:{service.port}"))
 
 
-def test_the_page_of_a_port_that_is_closed_waits_for_the_service(
-    site: Site, window: Visitor, deployment: str
-) -> None:
+def test_page_for_a_closed_port_waits_for_the_service(site: Site, window: Visitor, deployment: str) -> None:
     page = window.open(f"/deployments/{deployment}/open/here.one/8001/")
     expect(page.get_by_role("heading")).to_have_text("Nothing listens there yet")
     assert window.violations() == []
@@ -219,9 +217,7 @@ def test_a_service_gets_a_domain_and_a_certificate_of_its_own(
         wait_for(lambda: http.get("/").status_code == 401, what="the end of its publication")
 
 
-def test_only_who_is_logged_in_gets_in_and_a_logout_ends_it(
-    site: Site, service: Service, window: Visitor
-) -> None:
+def test_service_requires_login_and_logout_ends_access(site: Site, service: Service, window: Visitor) -> None:
     with service.client(Cookie="") as http:
         assert http.get("/").status_code == 401
         asked = http.get("/a?b=1", headers={"Accept": "text/html"})

@@ -114,7 +114,7 @@ def postgres() -> Iterator[str]:
     engine.close()
 
 
-def test_postgresqls_own_client_reaches_a_database_there(sites: tuple[Site, Site], postgres: str) -> None:
+def test_psql_reaches_a_database_on_another_site(sites: tuple[Site, Site], postgres: str) -> None:
     asking, _ = sites
     tree = ensemble("", image=postgres, disk="1GiB")
     one = tree["allocations"]["one"]

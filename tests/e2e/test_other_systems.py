@@ -44,7 +44,7 @@ def test_the_command_line_uses_a_site_elsewhere(site: Site, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("verb", ["up", "doctor", "user list"])
-def test_what_needs_a_site_of_its_own_says_so(tmp_path: Path, verb: str) -> None:
+def test_command_that_needs_a_local_site_explains_that_it_needs_linux(tmp_path: Path, verb: str) -> None:
     done = on_macos(tmp_path, *verb.split())
     assert done.returncode == 1
     assert "a site needs Linux" in done.stderr

@@ -20,7 +20,7 @@ TLS = {"DMS_TLS": "self", "DMS_PEER_CONNECT_TIMEOUT_S": "30", "DMS_PEER_HELLO_TI
 
 
 @pytest.mark.timeout(600)
-def test_sites_with_their_own_certificates_join_and_a_changed_one_counts_with_a_newer_record():
+def test_self_signed_sites_join_and_accept_a_new_certificate_with_a_newer_record():
     with running_site(TLS) as a, running_site(TLS) as b:
         assert a.url.startswith("https://")
         with pytest.raises(httpx.ConnectError):

@@ -110,7 +110,7 @@ def test_help_has_every_page_and_picture_of_the_manual(installed: Environment) -
     assert found == " ".join([str(load_chapters()), *map_page_sources(), *sorted(map_attachments())]) + "\n"
 
 
-def test_it_is_small_and_called_by_its_name(installed: Environment) -> None:
+def test_package_is_small_and_its_messages_use_the_installed_command_name(installed: Environment) -> None:
     assert installed.wheel.stat().st_size < LARGEST
     assert {path.name for path in installed.packages.glob("dmsweb*")} >= {"dmsweb"}
     assert "run dms test there" not in installed.dms("test").stderr
@@ -118,7 +118,9 @@ def test_it_is_small_and_called_by_its_name(installed: Environment) -> None:
     assert "neither tests nor benchmarks" in installed.dms("test").stderr
 
 
-def test_the_commands_of_django_and_celery_run_it(installed: Environment, tmp_path: Path) -> None:
+def test_installed_package_runs_under_stock_django_and_celery_commands(
+    installed: Environment, tmp_path: Path
+) -> None:
     python = [installed.folder / "venv" / "bin" / "python", "-m"]
     variables = installed.variables("stock") | {"DJANGO_SETTINGS_MODULE": "dmsweb.settings"}
     place = {"cwd": tmp_path, "env": variables}
@@ -183,7 +185,7 @@ def test_installing_or_removing_either_package_leaves_the_other_working(installe
     assert "--detach" in installed.dms("up", "--help").stdout
 
 
-def test_it_is_removed_whole(installed: Environment) -> None:
+def test_uninstall_removes_the_whole_package(installed: Environment) -> None:
     installed.dms("down")
     installed.pip("uninstall", "--yes", "dmsweb")
     left = {path.name for path in installed.packages.iterdir() if path.name != "__pycache__"}

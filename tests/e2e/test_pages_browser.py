@@ -91,7 +91,7 @@ def test_the_form_and_the_ensemble_change_each_other(window: Visitor) -> None:
 
 
 @pytest.mark.parametrize("width", [1440, 390])
-def test_the_summary_answers_in_view_while_somebody_types(
+def test_summary_updates_in_view_while_the_user_types(
     site: Site, browser: Browser, cookies: str, width: int
 ) -> None:
     with visitor(browser, site, width=width, state=cookies) as window:
@@ -112,7 +112,7 @@ def test_the_summary_answers_in_view_while_somebody_types(
         assert window.complaints == []
 
 
-def test_without_scripts_the_fields_are_deployed(site: Site, browser: Browser, cookies: str) -> None:
+def test_form_deploys_without_javascript(site: Site, browser: Browser, cookies: str) -> None:
     with browser.new_context(java_script_enabled=False, storage_state=json.loads(cookies)) as context:
         page = context.new_page()
         page.goto(f"{site.url}/deployments/new/")
@@ -125,7 +125,7 @@ def test_without_scripts_the_fields_are_deployed(site: Site, browser: Browser, c
     assert "cores: 999" in site.json("show", "no-scripts")["source"]
 
 
-def test_enter_deploys_what_was_written_last(window: Visitor) -> None:
+def test_enter_key_deploys_the_latest_input(window: Visitor) -> None:
     page = window.open("/deployments/new/")
     page.get_by_label("Image", exact=True).fill("dms.local/base:1")
     page.get_by_label("Command").fill("true")
@@ -152,7 +152,7 @@ def test_a_chart_is_drawn_only_if_its_samples_have_values(window: Visitor) -> No
         expect(chart.locator("canvas")).to_have_count(canvases)
 
 
-def test_the_editor_says_what_may_stand_there_and_puts_it_in_once(window: Visitor) -> None:
+def test_editor_suggests_keys_and_inserts_each_once(window: Visitor) -> None:
     page = window.open("/deployments/new/?example=hello")
     page.get_by_text("In weights: how much each part").click()
     expect(page.locator("#keywords")).to_contain_text("how often it broke a promise")
@@ -207,7 +207,7 @@ def test_deploy_watch_follow_and_shut_down(site: Site, window: Visitor) -> None:
     assert other.evaluate("window.stayed") is True
 
 
-def test_a_log_without_lines_says_so(window: Visitor) -> None:
+def test_empty_log_shows_a_placeholder(window: Visitor) -> None:
     shown = window.open("/deployments/").evaluate("""() => {
         const box = document.createElement("pre");
         box.className = "log";
@@ -231,7 +231,7 @@ def test_a_lost_connection_is_shown_and_caught_up(window: Visitor) -> None:
     window.complaints.clear()
 
 
-def test_a_change_is_shown_though_its_fetch_was_cut_off(window: Visitor) -> None:
+def test_live_change_is_shown_even_if_its_fetch_was_interrupted(window: Visitor) -> None:
     page = window.open("/deployments/")
     expect(page.locator("html[data-live=on]")).to_be_attached()
     page.evaluate("""() => {
@@ -250,7 +250,7 @@ def test_a_change_is_shown_though_its_fetch_was_cut_off(window: Visitor) -> None
 
 
 @pytest.mark.parametrize("lost", [1, 9])
-def test_a_chart_whose_program_is_lost_on_its_way_is_asked_for_again(window: Visitor, lost: int) -> None:
+def test_failed_load_of_the_chart_script_is_retried(window: Visitor, lost: int) -> None:
     asked: list[str] = []
 
     def cut_off(route: Route) -> None:
@@ -274,7 +274,7 @@ def test_a_chart_whose_program_is_lost_on_its_way_is_asked_for_again(window: Vis
     window.complaints.clear()
 
 
-def test_what_one_fills_in_is_left_alone_by_what_changes_meanwhile(window: Visitor) -> None:
+def test_live_updates_do_not_reset_form_input(window: Visitor) -> None:
     page = window.open("/deployments/?q=anything")  # a list that is empty and unfiltered has no filters
     expect(page.locator("html[data-live=on]")).to_be_attached()
     page.evaluate("""() => {
@@ -297,7 +297,7 @@ def test_what_one_fills_in_is_left_alone_by_what_changes_meanwhile(window: Visit
     window.complaints.clear()
 
 
-def test_keyboard(window: Visitor) -> None:
+def test_keyboard_shortcuts_open_help_and_navigate(window: Visitor) -> None:
     # Two keys are a pair for a little more than a second, and this machine may pause for longer between them.
     window.page.clock.set_fixed_time(datetime.now(UTC))
     page = window.open("/")
@@ -314,7 +314,7 @@ def test_keyboard(window: Visitor) -> None:
     page.wait_for_url("**/nodes/")
 
 
-def test_the_search_leads_to_a_page_by_keys_alone(window: Visitor) -> None:
+def test_search_opens_a_page_by_keyboard_alone(window: Visitor) -> None:
     page = window.open("/")
     page.keyboard.press("/")
     page.keyboard.type("topol")
@@ -350,7 +350,7 @@ def test_the_site_serves_its_font(window: Visitor) -> None:
     assert loaded == 1
 
 
-def test_the_theme_is_kept(window: Visitor) -> None:
+def test_theme_choice_persists_across_reloads(window: Visitor) -> None:
     page = window.open("/")
     page.locator(".avatar-button").click()
     page.locator("label", has_text="dark").click()
@@ -370,7 +370,7 @@ def test_a_token_is_made_and_revoked(window: Visitor) -> None:
 
 
 @pytest.mark.parametrize(("width", "theme"), WINDOWS)
-def test_every_page_is_accessible_and_fits(
+def test_every_page_is_accessible_and_does_not_overflow(
     site: Site, browser: Browser, cookies: str, width: int, theme: str
 ) -> None:
     with visitor(browser, site) as stranger:
@@ -414,7 +414,7 @@ def test_every_page_is_accessible_and_fits(
         assert window.complaints == []
 
 
-def test_no_page_carries_more_script_and_style_than_it_may(site: Site, window: Visitor) -> None:
+def test_no_page_exceeds_the_script_and_style_size_budget(site: Site, window: Visitor) -> None:
     sizes: dict[str, int] = {}
     for path in ("/", "/deployments/new/"):
         window.open(path)

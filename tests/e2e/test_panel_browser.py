@@ -21,7 +21,7 @@ nodes:
 """
 
 
-def test_the_panel_does_the_main_job_alone(window: Visitor) -> None:
+def test_admin_panel_alone_can_onboard_deploy_and_stop(window: Visitor) -> None:
     page = window.open("/")
     page.get_by_role("link", name="Admin panel").click()
     page.wait_for_url("**/admin/")

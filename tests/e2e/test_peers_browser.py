@@ -34,7 +34,7 @@ def seen(window: Visitor, name: str) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_known_sites_are_listed_looked_at_blocked_and_heard_again():
+def test_known_sites_are_listed_inspected_blocked_and_unblocked():
     with ExitStack() as stack:
         a, b = (stack.enter_context(running_site(SELDOM, start=False)) for _ in range(2))
         with ThreadPoolExecutor(2) as pool:

@@ -76,7 +76,7 @@ def log_out(page: Page) -> None:
     page.wait_for_load_state()
 
 
-def test_sign_up_by_invitation_and_a_refusal_that_names_what_is_missing(site: Site, named: Visitor) -> None:
+def test_invited_user_signs_up_and_sees_which_capability_is_missing(site: Site, named: Visitor) -> None:
     page = invited(site, named, "vera", "viewer")
     here = page.url.rstrip("/")
     assert page.locator("[data-go-new]").count() == 0
@@ -87,7 +87,7 @@ def test_sign_up_by_invitation_and_a_refusal_that_names_what_is_missing(site: Si
     assert page.get_by_role("button", name="Deploy").count() == 0
 
 
-def test_granting_and_revoking_on_the_page_of_capabilities(site: Site, browser: Browser) -> None:
+def test_capabilities_page_grants_and_revokes(site: Site, browser: Browser) -> None:
     with visitor(browser, site) as guest, visitor(browser, site) as window:
         viewer = invited(site, guest, "wanda", "viewer")
         here = viewer.url.rstrip("/")
@@ -118,7 +118,7 @@ def test_granting_and_revoking_on_the_page_of_capabilities(site: Site, browser: 
         assert window.complaints == []
 
 
-def test_an_authenticator_app_and_a_passkey(site: Site, named: Visitor) -> None:
+def test_user_logs_in_with_an_authenticator_app_and_a_passkey(site: Site, named: Visitor) -> None:
     page = invited(site, named, "dora", "deployer")
     here = page.url.rstrip("/")
     page.goto(f"{here}/account/2fa/totp/activate/")

@@ -67,7 +67,7 @@ def logged_in(link: str) -> tuple[int, str]:
         return answer.status_code, answer.text
 
 
-def test_an_account_and_the_link_that_lets_it_in_once(site: Site, eve: dict[str, Any]) -> None:
+def test_new_account_gets_a_single_use_login_link(site: Site, eve: dict[str, Any]) -> None:
     assert (eve["role"], eve["admin"]) == ("viewer", False)
     status, page = logged_in(eve["login_url"])
     assert (status, "eve" in page) == (200, True)
@@ -85,7 +85,9 @@ def test_an_account_and_the_link_that_lets_it_in_once(site: Site, eve: dict[str,
     assert lately
 
 
-def test_a_role_counts_at_once(site: Site, eve: dict[str, Any], as_eve: tuple[str, ...]) -> None:
+def test_role_change_takes_effect_immediately(
+    site: Site, eve: dict[str, Any], as_eve: tuple[str, ...]
+) -> None:
     assert dms(site, "actor", "cmd", PRUNE, "{}", *as_eve, code=1)["capability"] == PRUNE
     given = dms(site, "user", "role", "eve", "deployer")
     assert given == {
@@ -102,7 +104,7 @@ def test_a_role_counts_at_once(site: Site, eve: dict[str, Any], as_eve: tuple[st
     assert refused(site, "user", "role", "admin", "viewer") == "last_administrator"
 
 
-def test_a_token_lets_through_what_it_says(site: Site, eve: dict[str, Any]) -> None:
+def test_api_token_allows_only_its_listed_capabilities(site: Site, eve: dict[str, Any]) -> None:
     made = dms(site, "user", "token", "eve", "--can", LIST, "--days", "2", "--label", "reader")
     assert (made["capabilities"], made["deployment"]) == ([LIST], "")
     where = ("--url", site.url, "--token", made["token"])
@@ -112,7 +114,7 @@ def test_a_token_lets_through_what_it_says(site: Site, eve: dict[str, Any]) -> N
     assert refused(site, "user", "token", "eve", "--days", "0", code=2) == "usage"
 
 
-def test_what_is_meant_for_another_site_does_not_happen_here(site: Site) -> None:
+def test_command_for_another_site_does_not_run_on_the_local_one(site: Site) -> None:
     where = ("--url", site.url, "--token", site.token)
     made = dms(site, "user", "add", "gus", *where)
     assert (made["role"], "login_url" in made) == ("deployer", False)
@@ -126,7 +128,7 @@ def test_what_is_meant_for_another_site_does_not_happen_here(site: Site) -> None
         assert refused(site, *words, "--url", "http://127.0.0.1:9", "--token", "x") == "not_over_url", words
 
 
-def test_the_log_is_listed_filtered_and_exported(
+def test_audit_log_is_listed_filtered_and_exported(
     site: Site, eve: dict[str, Any], as_eve: tuple[str, ...]
 ) -> None:
     assert refused(site, "actor", "cmd", "/dms/user/list", *as_eve) == "not_authorized"
@@ -143,7 +145,7 @@ def test_the_log_is_listed_filtered_and_exported(
     assert "eve" in [json.loads(line)["request"]["Name"] for line in lines]
 
 
-def test_messages_that_are_none(site: Site, tmp_path: Path) -> None:
+def test_invalid_actor_messages_are_refused(site: Site, tmp_path: Path) -> None:
     for words in (
         ("msg", HELLO, "--broadcast", "/nunet/hello", "--invoke"),
         ("msg", HELLO, "[]"),
@@ -160,7 +162,7 @@ def test_messages_that_are_none(site: Site, tmp_path: Path) -> None:
     assert "--Limit" in site.cli("actor", "cmd", LIST, "--help").stdout
 
 
-def test_links_that_are_none(site: Site) -> None:
+def test_invalid_invitation_arguments_and_links_are_refused(site: Site) -> None:
     made = dms(site, "invite", "--can", ONBOARDED, "--days", "1", "--note", "the lab")
     assert ONBOARDED in {one["path"] for one in made["They"]}
     assert made["Link"].startswith(site.url)
@@ -172,7 +174,7 @@ def test_links_that_are_none(site: Site) -> None:
         assert refused(site, "join", link, "--yes") == "bad_invitation", link
 
 
-def test_the_key_of_a_running_site_stays(site: Site) -> None:
+def test_key_of_a_running_site_cannot_be_deleted_or_replaced(site: Site) -> None:
     assert refused(site, "key", "delete", "dms", "--yes") == "key_in_use"
     assert refused(site, "key", "new", "dms", "--force") == "key_in_use"
     assert refused(site, "cap", "new", "no name") == "invalid_context"
@@ -180,14 +182,14 @@ def test_the_key_of_a_running_site_stays(site: Site) -> None:
     assert dms(site, "key", "did", "dms")["did"] == site.document["did"]
 
 
-def test_the_context_of_the_user_needs_no_making(site: Site) -> None:
+def test_user_context_is_created_automatically(site: Site) -> None:
     sent = dms(site, "actor", "msg", HELLO, "--context", "user")
     held = dms(site, "cap", "list", "-c", "user")
     assert (held["did"]["uri"], held["contexts"]) == (sent["from"]["did"]["uri"], ["dms", "user"])
     assert [item["name"] for item in dms(site, "key", "list")["items"]] == ["dms", "user"]
 
 
-def test_an_entry_changed_behind_the_log_is_found(site: Site, eve: dict[str, Any]) -> None:
+def test_audit_verify_detects_a_tampered_entry(site: Site, eve: dict[str, Any]) -> None:
     verdict = dms(site, "audit", "verify")
     assert (verdict["verified"], verdict["faults"]) == (True, [])
     assert verdict["entries"] > 0
@@ -234,7 +236,7 @@ def test_another_computer_logs_in_and_out(site: Site, tmp_path: Path) -> None:
     )
 
 
-def test_with_the_site_down_what_needs_none_goes_on(site: Site, eve: dict[str, Any]) -> None:
+def test_commands_that_need_no_running_site_work_while_it_is_down(site: Site, eve: dict[str, Any]) -> None:
     site.cli("down")
     done = site.cli("user", "role", "eve", "viewer", "--json")
     assert (json.loads(done.stdout)["role"], done.stderr) == ("viewer", "")

@@ -73,7 +73,7 @@ def starting(site: Site, deployment: str) -> bool:
     return any(item["progress"] for item in shown["Allocations"])
 
 
-def test_a_shutdown_before_anything_was_placed(live: Site) -> None:
+def test_shutdown_before_placement_leaves_no_allocation(live: Site) -> None:
     with working.still(live, "worker"):
         deployment = working.deploy(live, working.ensemble("sleep 600", ports=PORTS))
         working.call(live, "shutdown", ID=deployment)
@@ -82,7 +82,7 @@ def test_a_shutdown_before_anything_was_placed(live: Site) -> None:
     nothing_is_left(live, deployment)
 
 
-def test_shutdowns_while_provisioning(live: Site, slow_image: str) -> None:
+def test_shutdown_while_provisioning_frees_all_resources(live: Site, slow_image: str) -> None:
     both = [working.deploy(live, tree) for tree in (slow_pull(slow_image), slow_script())]
     for deployment in both:
         wait_for(partial(starting, live, deployment), what="the start")
@@ -93,7 +93,7 @@ def test_shutdowns_while_provisioning(live: Site, slow_image: str) -> None:
     nothing_is_left(live, *both)
 
 
-def test_a_deadline_while_provisioning_is_the_reason(live: Site, slow_image: str) -> None:
+def test_deadline_while_provisioning_is_given_as_the_failure_reason(live: Site, slow_image: str) -> None:
     both = [working.deploy(live, tree, DeadlineSeconds=12) for tree in (slow_pull(slow_image), slow_script())]
     for deployment in both:
         shown = working.reached(live, deployment, "Failed")
@@ -111,7 +111,7 @@ def test_slow_starts_never_keep_a_quick_one_or_a_shutdown_waiting(live: Site, sl
     nothing_is_left(live, *slow)
 
 
-def test_a_shutdown_while_running(live: Site) -> None:
+def test_shutdown_while_running_frees_all_resources(live: Site) -> None:
     both = [
         working.deploy(live, working.ensemble("sleep 600", ports=PORTS)),
         working.deploy(live, working.ensemble("sleep 600", executor="process")),

@@ -42,7 +42,7 @@ def answers(client: redis.Redis) -> bool:
 
 
 @pytest.mark.timeout(240)
-def test_the_main_job_over_a_guarded_redis(tmp_path: Path) -> None:
+def test_job_runs_with_a_password_protected_external_redis(tmp_path: Path) -> None:
     for name in ("assets", "bwrap"):
         require(name)
     with guarded_redis(tmp_path) as (port, password):
@@ -62,7 +62,7 @@ def test_the_main_job_over_a_guarded_redis(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(240)
-def test_a_wrong_password_is_said_and_nothing_hangs(tmp_path: Path) -> None:
+def test_wrong_redis_password_is_reported_without_hanging(tmp_path: Path) -> None:
     require("assets")
     with guarded_redis(tmp_path) as (port, _):
         wrong = {"REDIS_URL": f"redis://:wrong@127.0.0.1:{port}/{DATABASE}"}

@@ -30,7 +30,7 @@ def guarded(site: Site, tmp_path: Path, docker_client: DockerClient) -> Iterator
         yield made
 
 
-def test_who_has_logged_in_at_a_registry_runs_its_images(
+def test_registry_login_lets_its_owner_run_private_images(
     site: Site, guarded: Registry, tmp_path: Path, docker_client: DockerClient
 ) -> None:
     image = f"{guarded.host}/team/tool:1"

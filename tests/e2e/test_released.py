@@ -19,23 +19,23 @@ CHECK_S = 1500
 
 @pytest.mark.ci
 @pytest.mark.parametrize("release", [V0_5, V0_4, V0_3])
-def test_the_home_of_the_last_release_opens_whole(release: str) -> None:
+def test_home_of_the_last_release_opens_with_all_its_data(release: str) -> None:
     """The homes of 0.4 and 0.5 have only what is new since the release before."""
     check(release, "home")
 
 
 @pytest.mark.timeout(CHECK_S + 60)
-def test_every_other_promise_of_the_last_release_is_kept() -> None:
+def test_interfaces_of_the_last_release_stay_compatible() -> None:
     check(V0_5, "surface", "rest", "cli", "api")
 
 
 @pytest.mark.timeout(CHECK_S + 60)
-def test_every_other_promise_of_release_0_4_is_kept() -> None:
+def test_interfaces_of_release_0_4_stay_compatible() -> None:
     check(V0_4, "surface", "rest", "cli")
 
 
 @pytest.mark.timeout(CHECK_S + 60)
-def test_every_other_promise_of_release_0_3_is_kept() -> None:
+def test_interfaces_of_release_0_3_stay_compatible() -> None:
     check(V0_3, "restore", "surface", "rest", "cli")
 
 

@@ -10,5 +10,5 @@ from tests.support.releases import V0_1, V0_2
 
 @pytest.mark.timeout(CHECK_S + 60)
 @pytest.mark.parametrize("release", [V0_2, V0_1])
-def test_every_promise_of_an_earlier_release_is_kept(release: str) -> None:
+def test_releases_before_0_3_stay_compatible(release: str) -> None:
     check(release)

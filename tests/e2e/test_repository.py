@@ -34,7 +34,7 @@ def address(site: Site, tmp_path_factory: pytest.TempPathFactory) -> Iterator[st
     leave_nothing(site)
 
 
-def test_run_takes_a_repository_along(site: Site, address: str) -> None:
+def test_run_uploads_a_git_repository(site: Site, address: str) -> None:
     done = site.cli("run", "--upload", f"{address}#main", IMAGE, "--", "sh", "train.sh")
     assert done.stdout == "trained from git\n"
     assert "is at commit" in done.stderr

@@ -51,7 +51,9 @@ def test_a_followed_log_ends_with_the_account_and_says_why(site: Site, deploymen
     shut_down(site, deployment)
 
 
-def test_deploy_show_and_the_list_say_that_it_is_public(site: Site, deployment: str, tmp_path: Path) -> None:
+def test_deploy_show_and_list_mark_a_published_service_as_public(
+    site: Site, deployment: str, tmp_path: Path
+) -> None:
     site.cli("publish", deployment, "80", "--to", "everybody")
     (tmp_path / "ticks.yaml").write_text(site.read(f"/deployments/{deployment}/")["source"])
     deployed = site.cli("deploy", "-f", str(tmp_path / "ticks.yaml"), "--name", "ticks", "--replace")

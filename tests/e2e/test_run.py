@@ -26,14 +26,14 @@ def onboarded(site: Site) -> Site:
 
 
 @pytest.mark.ci
-def test_the_streams_and_the_exit_code_are_the_commands(onboarded: Site) -> None:
+def test_run_passes_through_the_streams_and_exit_code_of_the_command(onboarded: Site) -> None:
     done = onboarded.cli("run", IMAGE, "--", "sh", "-c", "echo out; echo err >&2; exit 7", check=False)
     assert (done.returncode, done.stdout) == (7, "out\n")
     assert "err\n" in done.stderr
 
 
 @pytest.mark.parametrize("where", [("docker", IMAGE), ("process",)])
-def test_every_byte_comes_however_late_it_is_read(onboarded: Site, where: tuple[str, ...]) -> None:
+def test_slow_reader_gets_every_byte_of_output(onboarded: Site, where: tuple[str, ...]) -> None:
     executor, *image = where
     script = "seq 1 300000; printf 'caf\\351\\0'"
     name = f"late-{executor}"
@@ -66,7 +66,7 @@ def test_every_byte_comes_however_late_it_is_read(onboarded: Site, where: tuple[
     assert begun + rest == b"".join(b"%d\n" % number for number in range(1, 300_001)) + b"caf\xe9\0"
 
 
-def test_one_document_at_the_end_from_elsewhere_too(onboarded: Site) -> None:
+def test_json_mode_prints_one_document_at_the_end_also_for_a_remote_site(onboarded: Site) -> None:
     shell = 'echo "$A ${B:-unset}"; ls -d /data'
     options = ("-e", "A=${A}", "-v", "data:/data", "-p", "8080", "--name", "mine")
     where = ("--url", onboarded.url, "--token", onboarded.token)
@@ -98,7 +98,9 @@ def test_standard_input_reaches_the_command_to_its_last_byte(onboarded: Site) ->
     os.close(writing)
 
 
-def test_a_registry_is_asked_again_when_that_is_wanted(onboarded: Site, docker_client: DockerClient) -> None:
+def test_registry_is_contacted_again_when_the_pull_policy_requires_it(
+    onboarded: Site, docker_client: DockerClient
+) -> None:
     image = f"127.0.0.1:{free_port()}/lab/tool"  # nothing listens there
     onboarded.cli("run", IMAGE, "--", "true")
     docker_client.images.get(IMAGE).tag(image)
@@ -117,21 +119,21 @@ def test_a_process_needs_no_image(onboarded: Site) -> None:
     assert (done.returncode, done.stdout) == (3, "hi\n")
 
 
-def test_what_does_not_fit_says_every_reason(onboarded: Site) -> None:
+def test_run_that_does_not_fit_lists_every_reason(onboarded: Site) -> None:
     done = onboarded.cli("run", "--cpu", "64", "--ram", "900GiB", IMAGE, "--", "true", check=False)
     assert done.returncode == 125
     assert "cpu: 64 cores needed, 1 core available" in done.stderr
     assert "ram: 900 GiB needed" in done.stderr
 
 
-def test_its_time_is_up(onboarded: Site) -> None:
+def test_run_timeout_exits_with_3_and_stops_the_container(onboarded: Site) -> None:
     done = onboarded.cli("run", "--json", "--timeout", "2", IMAGE, "--", "sleep", "600", check=False)
     assert done.returncode == 3
     assert not containers(json.loads(done.stdout)["id"])
 
 
 @pytest.mark.ci
-def test_ctrl_c_shuts_it_down(onboarded: Site) -> None:
+def test_ctrl_c_stops_the_job(onboarded: Site) -> None:
     environment = os.environ | {"DMS_HOME": str(onboarded.home)}
     command = [str(ROOT / "dms"), "run", "--name", "ctrl-c", IMAGE, "--", "sh", "-c", "echo begun; sleep 600"]
     process = subprocess.Popen(
@@ -155,7 +157,7 @@ def test_ctrl_c_shuts_it_down(onboarded: Site) -> None:
 
 @pytest.mark.ci
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=["term", "hup"])
-def test_a_signal_that_comes_twice_shuts_it_down_and_removes_it(onboarded: Site, number: int) -> None:
+def test_repeated_signal_stops_and_removes_the_job(onboarded: Site, number: int) -> None:
     name, job = f"signal-{number}", "trap exit TERM; echo begun; sleep 600 & wait"
     ours, theirs = os.openpty()
     process = subprocess.Popen(
@@ -179,13 +181,13 @@ def test_a_signal_that_comes_twice_shuts_it_down_and_removes_it(onboarded: Site,
     wait_for(lambda: not containers(item["id"]), timeout_s=60, what="its container is gone")
 
 
-def test_detached_it_goes_on(onboarded: Site) -> None:
+def test_detached_run_continues_in_the_background(onboarded: Site) -> None:
     key = onboarded.cli("run", "-d", IMAGE, "--", "sh", "-c", "echo later").stdout.strip()
     reached(onboarded, key, "Completed")
     assert "later" in onboarded.json("logs", key)["Stdout"]
 
 
-def test_what_the_owner_does_not_want_says_so(onboarded: Site) -> None:
+def test_run_refused_by_owner_preferences_lists_them(onboarded: Site) -> None:
     said = onboarded.json("preferences", "--set", "owner_share=20", "--set", 'min_price="0.10 EUR"')
     assert said["Preferences"]["min_price"] == {"amount": "0.10", "currency": "EUR"}
     try:
@@ -197,7 +199,7 @@ def test_what_the_owner_does_not_want_says_so(onboarded: Site) -> None:
     assert onboarded.cli("run", IMAGE, "--", "true").returncode == 0
 
 
-def test_the_worker_measures_the_machine(onboarded: Site) -> None:
+def test_worker_runs_the_benchmark_and_registers_its_results(onboarded: Site) -> None:
     done = onboarded.json("benchmark", timeout_s=200)
     assert (done["Status"], done["Current"]) == ("done", True), done
     for name in ("cpu_single", "cpu_all", "memory", "disk_write", "disk_read", "disk_latency", "loopback"):
@@ -209,7 +211,7 @@ def test_the_worker_measures_the_machine(onboarded: Site) -> None:
     onboarded.cli("capability", "--price", "", "--location", "")
 
 
-def test_deploy_asks_above_a_persons_limit(onboarded: Site, tmp_path: Path) -> None:
+def test_price_above_the_users_limit_needs_confirmation(onboarded: Site, tmp_path: Path) -> None:
     file = tmp_path / "sleep.yaml"
     size = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
     execution = {"type": "process", "cmd": ["sleep", "600"]}
@@ -232,7 +234,7 @@ def test_deploy_asks_above_a_persons_limit(onboarded: Site, tmp_path: Path) -> N
         onboarded.cli("capability", "--price", "")
 
 
-def test_with_rm_nothing_is_left(onboarded: Site) -> None:
+def test_run_with_rm_deletes_the_deployment(onboarded: Site) -> None:
     done = onboarded.cli("run", "--rm", "--json", IMAGE, "--", "echo", "gone")
     answer = json.loads(done.stdout)
     assert answer["log"] == "gone\n"
@@ -259,7 +261,7 @@ def test_a_sandbox_leaves_results_too(onboarded: Site, tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("onboarded")
-def test_a_terminal_is_told_the_named_machine_and_a_script_is_not(site: Site) -> None:
+def test_chosen_machine_is_printed_to_a_terminal_but_not_to_a_script(site: Site) -> None:
     machine = site.cli("machines").stdout.splitlines()[1].split()[0]
     words = ["run", "--rm", "--cpu", "0.1", "--on", machine, IMAGE, "echo", "hello"]
     assert site.cli(*words).stderr == ""
@@ -284,7 +286,7 @@ def test_a_template_works_in_an_uploaded_folder_on_the_named_machine(site: Site,
 
 
 @pytest.mark.usefixtures("onboarded")
-def test_an_image_that_only_the_local_engine_has_gets_one_sentence(site: Site, tmp_path: Path) -> None:
+def test_image_that_exists_only_locally_gets_a_hint_to_push_it(site: Site, tmp_path: Path) -> None:
     # Client and site share one engine here, so a program stands for the laptop's.
     (docker := tmp_path / "docker").write_text('#!/bin/sh\n[ "$*" = "image inspect -- only-mine:1" ]\n')
     docker.chmod(0o755)

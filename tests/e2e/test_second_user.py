@@ -107,7 +107,7 @@ def test_a_person_sees_nothing_of_another_persons_work(onboarded: Site, bob: Bob
             assert sleeper not in as_bob.get(f"/nodes/{node}/{part}/").text
 
 
-def test_behaviors_tell_no_more_than_lists_do(bob: Bob, sleeper: str) -> None:
+def test_behaviors_reveal_no_more_than_lists_do(bob: Bob, sleeper: str) -> None:
     with client_of(bob.site, bob.token) as as_bob:
         for name, member in (
             ("status", "ID"),
@@ -134,7 +134,7 @@ def test_behaviors_tell_no_more_than_lists_do(bob: Bob, sleeper: str) -> None:
         assert "secret" not in done.stdout
 
 
-def test_their_own_work_runs_and_an_administrator_sees_it(onboarded: Site, bob: Bob, sleeper: str) -> None:
+def test_second_users_work_runs_and_an_administrator_sees_it(onboarded: Site, bob: Bob, sleeper: str) -> None:
     answer = bob.json("deploy", "-f", HELLO, "--wait")
     assert answer["status"] == "Completed", answer
     shown = bob.json("show", answer["id"])
@@ -165,7 +165,7 @@ def test_a_refusal_names_the_missing_capability(bob: Bob) -> None:
     assert "/dms/node/onboarding/offboard" in done.stderr
 
 
-def test_a_granted_capability_counts_at_once_and_ends_at_once(onboarded: Site, bob: Bob) -> None:
+def test_granting_and_revoking_a_capability_take_effect_immediately(onboarded: Site, bob: Bob) -> None:
     path = "/dms/node/onboarding"
     onboarded.cli("cap", "grant", "bob", path, "--days", "1")
     with client_of(onboarded, bob.token) as as_bob:
@@ -179,7 +179,7 @@ def test_a_granted_capability_counts_at_once_and_ends_at_once(onboarded: Site, b
     assert onboarded.cli("cap", "grant", "bob", "no-path", check=False).returncode == 2
 
 
-def test_a_revoked_token_is_dead_at_once(onboarded: Site, bob: Bob) -> None:
+def test_revoked_token_is_refused_immediately(onboarded: Site, bob: Bob) -> None:
     token = str(onboarded.json("user", "token", "bob", "--label", "lost")["token"])
     assert status_of(onboarded, token) == 200
     with client_of(onboarded, bob.token) as as_bob:

@@ -144,7 +144,7 @@ def test_each_machine_runs_a_container_of_the_site(lab):
     assert len(lab.containers()) == 2
 
 
-def test_the_database_has_the_weight_of_the_site(lab):
+def test_database_has_the_same_cpu_weight_as_the_site(lab):
     """With less, a site that starts on a busy machine starves its database, and its connections time out."""
     show = ("systemctl", "show", "--value", "--property", "CPUWeight")
     weights = lab.first.run(*show, "dms.service", "system-postgresql.slice").stdout.split()
@@ -205,7 +205,7 @@ def test_a_broken_release_leaves_the_old_one_running_with_its_data(lab, file, te
     assert [item["name"] for item in lab.dms("get", "deployments")["items"]] == before[2]
 
 
-def test_a_full_disk_changes_nothing(lab):
+def test_upgrade_on_a_full_disk_changes_nothing(lab):
     release = lab.nodes()["alpha"]["release"]
     lab.first.run("sh", "-c", "mount -o remount,size=$(du -sm /opt/dms | cut -f1)m /opt/dms")
     _change(lab.first, VERSION, "\nAFTER = True\n")
@@ -281,7 +281,7 @@ def _rows(machine: Machine) -> dict[str, Any]:
     }
 
 
-def test_that_site_moves_to_postgresql_when_others_are_to_join(alone):
+def test_adopted_site_migrates_to_postgresql_so_that_others_can_join(alone):
     install = (str(ROOT / "dms"), "install", "--address", alone.address)
     before, container = _rows(alone), only_container(alone)
     # Some machines have PostgreSQL's programs, but no cluster.
@@ -300,7 +300,7 @@ def test_that_site_moves_to_postgresql_when_others_are_to_join(alone):
     assert alone.address in json.loads(source(alone, "install", "--json").stdout)["url"]
 
 
-def test_without_root_or_systemd_it_says_what_is_missing():
+def test_install_without_root_or_systemd_says_what_is_missing():
     done = subprocess.run([ROOT / "dms", "install"], capture_output=True, text=True, env=dict(os.environ))
     assert done.returncode == 1
     assert "systemd" in done.stderr or "root" in done.stderr

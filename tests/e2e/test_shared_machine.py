@@ -27,7 +27,7 @@ def sized(cores: float, command: str = "sleep 600", **more: Any) -> dict[str, An
     return ensemble(command, resources=resources, **more)
 
 
-def test_small_jobs_pass_a_large_one_that_waits(small: Site) -> None:
+def test_small_jobs_overtake_a_large_waiting_one(small: Site) -> None:
     runs = deploy(small, sized(0.6), MaxRuntimeSeconds=600)
     reached(small, runs, "Running")
     large = deploy(small, sized(1), Queue=True)
@@ -53,7 +53,7 @@ def holding(size: int, reserved: int) -> dict[str, Any]:
     return ensemble(command, resources={"cpu": {"cores": 0.3}, "ram": ram, "disk": disk})
 
 
-def test_the_one_furthest_over_its_reservation_ends_when_memory_runs_out(small: Site) -> None:
+def test_workload_furthest_over_its_reservation_is_killed_when_memory_runs_out(small: Site) -> None:
     within = deploy(small, holding(140, reserved=160))
     reached(small, within, "Running")
     over = deploy(small, holding(200, reserved=32))

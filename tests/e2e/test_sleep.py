@@ -62,7 +62,7 @@ def whole_core():
     return job
 
 
-def test_each_way_in_wakes_it_with_its_files(sites, tmp_path, monkeypatch):
+def test_http_ssh_and_forward_each_wake_the_container_with_its_files(sites, tmp_path, monkeypatch):
     site = sites[1]
     monkeypatch.setitem(site.environment, "HOME", os.fspath(tmp_path))
     key = site.cli(
@@ -82,7 +82,7 @@ def test_each_way_in_wakes_it_with_its_files(sites, tmp_path, monkeypatch):
     assert "terminated" in curl(site, token).communicate()[0]
 
 
-def test_on_a_lent_machine_it_outlasts_pruning_and_waits_for_its_room(sites):
+def test_sleeping_container_on_a_lent_machine_survives_pruning_and_waits_for_capacity(sites):
     asking, providing = sites
     key = deploy(asking, ensemble(COUNTS_STARTS) | {"sleep_after": "5s"}, Name="guest")
     sleeps(asking, key)

@@ -74,7 +74,7 @@ def test_a_notebook_stays_awake_for_its_cell_and_wakes_at_its_link(browser):
 
 
 @unless_in_rotation(Editor, pytest.mark.soak)
-def test_an_open_tab_of_code_server_neither_keeps_it_awake_nor_wakes_it(browser):
+def test_open_code_server_tab_neither_prevents_sleep_nor_wakes_the_deployment(browser):
     editor = ensemble(
         ["--auth", "none", "--bind-addr", "0.0.0.0:8080", "/tmp"], image=CODE_SERVER.build(), disk="1GiB"
     )
@@ -121,7 +121,7 @@ def streamed(client, tokens):
     return last.model
 
 
-def test_a_model_goes_from_zero_to_two_sites_and_back_and_no_answer_is_cut():
+def test_model_scales_from_zero_to_two_sites_and_back_without_cutting_a_response():
     image = LLAMA_CPP.build()
     with attentive_sites() as (site, _), ThreadPoolExecutor(3) as pool:
         onboard_when_free(site)

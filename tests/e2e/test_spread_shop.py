@@ -125,7 +125,7 @@ def test_the_application_finds_its_database_behind_nat_by_name(shop: Shop) -> No
 
 
 @pytest.mark.parametrize("number", rotate([0, 1], 1, others=pytest.mark.soak))
-def test_it_answers_again_after_a_router_was_killed(shop: Shop, number: int) -> None:
+def test_application_recovers_after_a_router_was_killed(shop: Shop, number: int) -> None:
     site = shop.bed.sites[number]
     with closing(docker.APIClient(site.docker)) as engine:
         (router,) = routers(site)
@@ -134,13 +134,13 @@ def test_it_answers_again_after_a_router_was_killed(shop: Shop, number: int) -> 
 
 
 @pytest.mark.parametrize(("name", "what"), rotate(KILLS, 2, others=pytest.mark.soak))
-def test_it_answers_again_after_an_engine_or_a_machine_was_killed(shop: Shop, name: str, what: str) -> None:
+def test_application_recovers_after_an_engine_or_machine_was_killed(shop: Shop, name: str, what: str) -> None:
     shop.bed.cli("kill", name, what)
     shop.bed.cli("start", name)
     shop.works()
 
 
-def test_the_timeline_names_a_cut_link_and_it_answers_again_afterwards(shop: Shop) -> None:
+def test_cut_link_appears_on_the_timeline_and_the_application_recovers(shop: Shop) -> None:
     def told() -> int:
         return shop.timeline().lower().count("no way")
 
@@ -155,7 +155,7 @@ def test_the_timeline_names_a_cut_link_and_it_answers_again_afterwards(shop: Sho
 
 
 @pytest.mark.parametrize("number", rotate([1, 0], 1, others=pytest.mark.soak))
-def test_it_answers_again_after_an_address_has_changed(shop: Shop, number: int) -> None:
+def test_application_recovers_after_an_address_change(shop: Shop, number: int) -> None:
     shop.bed.readdress(shop.bed.sites[number])
     shop.works()
 
@@ -173,7 +173,7 @@ def test_the_application_follows_its_database_to_another_site(shop: Shop) -> Non
     wait_for(lambda: not routers(second), what="the end of the router that is not needed", timeout_s=WAIT_S)
 
 
-def test_nothing_is_left_after_the_end(shop: Shop) -> None:
+def test_no_container_network_rule_or_key_remains_after_the_end(shop: Shop) -> None:
     assert shop.keys
     # The control: the search sees each kind while the deployment runs.
     assert {"containers", "networks", "rules", "ports"} <= set(remains(shop.home, shop.keys))

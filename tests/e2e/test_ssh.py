@@ -267,7 +267,7 @@ def test_sshfs_mounts_the_files(computer, box):
         (there / "renamed").unlink()
 
 
-def test_the_verb_needs_no_configuration_and_the_audit_log_has_the_command(site, computer, box):
+def test_dms_ssh_needs_no_configuration_and_its_command_is_audited(site, computer, box):
     computer.run("dms", "ssh-config", "--remove")
     assert computer.says("dms", "ssh", "Box", "one", "--", "printf", "%s|", "a b", "$c") == "a b|$c|"
     wanted = "SELECT request FROM capabilities_auditentry WHERE request LIKE '%over ssh: printf%'"
@@ -303,7 +303,7 @@ def test_session_is_told_that_its_deployment_was_stopped(site, computer):
     stop_is_explained(site, computer, deployment)
 
 
-def test_a_name_is_never_run_by_the_shell(computer):
+def test_host_name_is_never_executed_by_the_shell(computer):
     for name in ("a'$(touch ran)'.dms", "$(touch ran).dms", "`touch ran`.dms"):
         # `-G` prints the settings and connects nowhere. Newer releases of OpenSSH refuse such names by themselves.
         shown = subprocess.run(computer.words("ssh", "-G", name), capture_output=True, text=True).stdout
@@ -312,7 +312,7 @@ def test_a_name_is_never_run_by_the_shell(computer):
     assert not (computer.folder / "ran").exists()
 
 
-def test_the_block_comes_once_and_leaves_the_file_as_it_was(computer):
+def test_ssh_config_block_is_added_once_and_keeps_the_rest_of_the_file(computer):
     file, own = computer.folder / ".ssh/config", "User somebody\nHost a\n  Port 2\n"
     key = (computer.folder / ".ssh/dms_host_key").read_bytes()
     file.write_text(own)

@@ -202,12 +202,12 @@ def connections(request, computer, sshd_settings, tmp_path_factory):
 
 
 @pytest.mark.parametrize("name", LINES)
-def test_line_has_the_same_result(connections, name, tmp_path):
+def test_command_gives_the_same_result_as_with_sshd(connections, name, tmp_path):
     sshd, ours = connections
     assert ours.run(LINES[name], tmp_path / "ours") == sshd.run(LINES[name], tmp_path / "sshd")
 
 
-def test_same_jobs_survive_a_broken_connection(connections, tmp_path):
+def test_same_processes_survive_a_broken_connection_as_with_sshd(connections, tmp_path):
     typed = b"nohup sleep 7001 >/dev/null 2>&1 &\nsleep 7002 & disown\nsleep 7003 &\nsleep 7004\n"
     listing = "ssh $H 'ps -u $USER -o args=' | grep -oP '^sleep \\K700.' | sort | xargs"
 

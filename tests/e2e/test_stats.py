@@ -47,7 +47,7 @@ def stop(site: Site, key: str) -> dict[str, Any]:
     return answer
 
 
-def test_the_verb_once_and_watching(quick: Site) -> None:
+def test_stats_command_prints_once_and_in_watch_mode(quick: Site) -> None:
     key = deploy(quick, ensemble(BUSY))
     reached(quick, key, "Running")
 
@@ -106,7 +106,7 @@ def test_the_charts_show_up_and_change_live(quick: Site, browser: Browser) -> No
     shut_down(quick, key)
 
 
-def test_what_else_runs_is_seen_and_cannot_be_stopped(quick: Site) -> None:
+def test_external_container_is_listed_and_cannot_be_stopped(quick: Site) -> None:
     engine = docker.from_env()
     container = engine.containers.run(IMAGE, ["sleep", "1000"], detach=True, name=STRANGER)
     try:

@@ -95,12 +95,12 @@ def use_terminal(window: Visitor) -> None:
     shut_down(window.site, service)
 
 
-def test_the_readme_shows_the_lines() -> None:
+def test_readme_contains_the_tested_commands() -> None:
     text = (ROOT / "README.md").read_text()
     assert [line for line in LINES if line not in text] == []
 
 
-def test_four_lines_run_the_example_in_the_dashboard_and_in_the_admin(stock: Stock) -> None:
+def test_four_stock_commands_run_the_example_in_dashboard_and_admin(stock: Stock) -> None:
     set_up(stock)
     stock.says(stock.start(WEB), "startup complete")
     wait_for(lambda: stock.site.document["url"], what="the address")

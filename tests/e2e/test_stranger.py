@@ -88,7 +88,7 @@ def odd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         site.cli("down", check=False)
 
 
-def test_the_first_start_says_who_gets_in_and_what_comes_next(odd: Site) -> None:
+def test_first_start_prints_the_login_and_next_steps(odd: Site) -> None:
     assert "admin name: admin   password: " in odd.first_output
     assert "./dms people login-link" in odd.first_output
     assert "./dms deploy -f examples/hello.yaml" in odd.first_output
@@ -103,7 +103,7 @@ def test_an_example_runs_twice_and_is_found_by_its_name(odd: Site) -> None:
     assert odd.cli("logs", "hello").stdout == "hello from hello\n"
 
 
-def test_ctrl_c_leaves_a_followed_log_and_the_service_running(odd: Site, tmp_path: Path) -> None:
+def test_ctrl_c_stops_following_a_log_and_leaves_the_service_running(odd: Site, tmp_path: Path) -> None:
     file = tmp_path / "ticker.yaml"
     file.write_text(TICKER)
     assert odd.json("deploy", "-f", str(file), "--wait")["status"] == "Running"
@@ -115,7 +115,7 @@ def test_ctrl_c_leaves_a_followed_log_and_the_service_running(odd: Site, tmp_pat
     odd.cli("shutdown", "ticker", "--wait")
 
 
-def test_giving_up_to_watch_is_exit_3_and_says_that_it_goes_on(odd: Site, tmp_path: Path) -> None:
+def test_wait_timeout_exits_with_3_and_says_that_the_deployment_continues(odd: Site, tmp_path: Path) -> None:
     file = tmp_path / "sleeper.yaml"
     changed = TICKER.replace("while :; do echo tick; sleep 1; done", "sleep 600").replace("service", "task")
     file.write_text(changed.replace("ticker", "sleeper"))
@@ -143,7 +143,7 @@ def test_giving_up_to_watch_is_exit_3_and_says_that_it_goes_on(odd: Site, tmp_pa
         (["up", "--port", "99999"], 2, "usage"),
     ],
 )
-def test_what_is_wrong_is_one_document_with_what_to_do(
+def test_each_error_is_one_problem_document_with_a_hint(
     odd: Site, arguments: list[str], code: int, kind: str
 ) -> None:
     done = odd.cli(*arguments, "--json", check=False)
@@ -155,7 +155,7 @@ def test_what_is_wrong_is_one_document_with_what_to_do(
     assert "Traceback" not in done.stderr
 
 
-def test_a_port_that_is_taken_and_a_home_that_is_none(odd: Site, tmp_path: Path) -> None:
+def test_busy_port_and_unwritable_home_are_reported(odd: Site, tmp_path: Path) -> None:
     other = Site(tmp_path / "other")
     port = httpx.URL(odd.url).port
     done = other.up("--port", str(port), check=False)

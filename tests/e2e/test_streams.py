@@ -88,7 +88,7 @@ def numbers(text: str, word: str = "tick") -> list[int]:
     return [int(found) for found in re.findall(rf"{word} (\d+)", text)]
 
 
-def test_a_log_is_followed_over_the_death_of_the_providers_web(
+def test_followed_log_survives_a_kill_of_the_providers_web_process(
     sites: tuple[Site, Site], ticking: str, tmp_path: Path
 ) -> None:
     asking, providing = sites
@@ -125,7 +125,7 @@ def test_a_log_is_followed_over_the_death_of_the_providers_web(
     assert "which does not answer" in text
 
 
-def test_every_way_of_asking_for_a_log_works(sites: tuple[Site, Site], ticking: str) -> None:
+def test_all_log_options_work_for_remote_work(sites: tuple[Site, Site], ticking: str) -> None:
     asking, providing = sites
     row = allocation(asking, ticking)["id"]
     wait_for(lambda: numbers(log(asking, row))[-1:] > [20], what="some lines")
@@ -143,7 +143,7 @@ def test_every_way_of_asking_for_a_log_works(sites: tuple[Site, Site], ticking: 
     assert all(datetime.fromisoformat(at) >= asked for at in recent)
 
 
-def test_commands_inside_have_pipes_codes_and_windows(sites: tuple[Site, Site], ticking: str) -> None:
+def test_remote_exec_supports_pipes_exit_codes_and_terminals(sites: tuple[Site, Site], ticking: str) -> None:
     asking, providing = sites
     blob = os.urandom(2 << 20)
     done = piped(asking, ticking, "--", "sh", "-c", "cat; echo err >&2; exit 7", data=blob)
@@ -167,7 +167,9 @@ def test_commands_inside_have_pipes_codes_and_windows(sites: tuple[Site, Site], 
         assert {7, 127, 5} <= set(codes), codes
 
 
-def test_files_go_there_and_back(sites: tuple[Site, Site], ticking: str, tmp_path: Path) -> None:
+def test_files_are_copied_to_and_from_remote_work(
+    sites: tuple[Site, Site], ticking: str, tmp_path: Path
+) -> None:
     asking, _ = sites
     (tmp_path / "there" / "empty").mkdir(parents=True)
     (tmp_path / "there" / "large").write_bytes(os.urandom(3_000_001))
@@ -178,7 +180,7 @@ def test_files_go_there_and_back(sites: tuple[Site, Site], ticking: str, tmp_pat
     assert (refused.returncode, "/tmp/nothing does not exist" in refused.stderr) == (1, True)
 
 
-def test_restart_usage_and_stop(sites: tuple[Site, Site], ticking: str) -> None:
+def test_remote_work_reports_usage_restarts_and_stops(sites: tuple[Site, Site], ticking: str) -> None:
     asking, _ = sites
 
     def used() -> dict[str, Any] | None:

@@ -35,7 +35,7 @@ def differences(one, other):
 
 
 @pytest.mark.ci
-def test_a_folder_goes_there_and_back_and_only_changes_travel_again(site, folder, tmp_path):
+def test_folder_syncs_both_ways_and_only_changes_are_transferred_again(site, folder, tmp_path):
     assert site.json("volume", "sync", str(folder), "scans")["sent_bytes"] >= 24 * MIB
     seen = site.cli(
         "run", "-v", "scans:/data", IMAGE, "--", "sh", "-c", "cat /data/*299.txt; wc -c </data/link"
@@ -53,7 +53,7 @@ def test_a_folder_goes_there_and_back_and_only_changes_travel_again(site, folder
     assert differences(folder, back) == ""
 
 
-def test_the_same_command_goes_on_after_a_break(site, tmp_path):
+def test_interrupted_sync_resumes_with_the_same_command(site, tmp_path):
     (many := tmp_path / "many").mkdir()
     for number in range(60):
         (many / f"{number:02}").write_bytes(os.urandom(4 * MIB))
@@ -70,7 +70,7 @@ def test_the_same_command_goes_on_after_a_break(site, tmp_path):
     assert differences(many, tmp_path / "back") == ""
 
 
-def test_a_mac_needs_only_the_command_line(site, folder, tmp_path):
+def test_sync_works_on_macos_with_only_the_command_line(site, folder, tmp_path):
     for words in (("scans", "of-mac:/in/here"), ("of-mac:/in/here", "./back")):
         done = on_macos(tmp_path, "volume", "sync", *words, site=site)
         assert done.returncode == 0, done.stderr
@@ -116,7 +116,7 @@ def test_dry_run_creates_nothing_and_compares_content(site, tmp_path):
     assert list_changes(project, "dry", "--checksum", "--delete") == [("update", "file")]
 
 
-def test_first_user_owns_what_arrived_before_its_run(site, tmp_path):
+def test_files_synced_before_the_first_run_belong_to_its_user(site, tmp_path):
     (project := tmp_path / "project").joinpath("deep").mkdir(parents=True)
     (project / "deep/private").touch(0o600)
     site.cli("volume", "sync", str(project), "early")
@@ -127,7 +127,7 @@ def test_first_user_owns_what_arrived_before_its_run(site, tmp_path):
         assert seen.stdout.split() == ["1000", "1000", "1000", "7"]
 
 
-def test_download_is_no_first_run_and_follows_the_owner_of_the_volume(site):
+def test_download_does_not_count_as_first_run_and_uses_the_volume_owner(site):
     def download(name, folder):
         """Run the program of `volume fill` against a server on its container's own loopback."""
         script = (
@@ -212,6 +212,6 @@ def test_a_template_names_the_field_with_a_wrong_value(site):
     assert "Cores" in site.cli("template", "deploy", "workspace", "--cores", "many", check=False).stderr
 
 
-def test_run_gives_shared_memory_its_size(site):
+def test_run_sets_the_shared_memory_size(site):
     shown = site.cli("run", "--shm-size", "100m", IMAGE, "--", "df", "-k", "/dev/shm").stdout
     assert "102400" in shown.split()

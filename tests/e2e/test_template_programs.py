@@ -101,7 +101,7 @@ def test_the_editor_keeps_files_over_a_restart(site: Site, window: Visitor) -> N
     shut_down(site, made)
 
 
-def test_a_training_goes_on_from_its_checkpoint(site: Site, window: Visitor, tmp_path: Path) -> None:
+def test_training_resumes_from_its_checkpoint(site: Site, window: Visitor, tmp_path: Path) -> None:
     code = tmp_path / "code"
     code.mkdir()
     (code / "train.py").write_text(TRAINING)

@@ -104,7 +104,9 @@ def crash(site: Site, deployment: str, allocation: str) -> None:
     wait_for(lambda: attempt_if_healthy() > before, timeout_s=PATIENCE_S, what="the restart", every_s=2)
 
 
-def test_a_service_works_and_has_its_data_on_the_second_day(site: Site, use: Use, tmp_path: Path) -> None:
+def test_service_keeps_its_data_over_crash_stop_update_and_restore(
+    site: Site, use: Use, tmp_path: Path
+) -> None:
     apply(use, use.images, tmp_path)
     (deployment,) = (row["id"] for row in site.read("/deployments/")["items"] if row["name"] == use.template)
     use.write()

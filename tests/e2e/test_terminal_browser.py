@@ -35,7 +35,7 @@ def connected(window: Visitor, deployment: str) -> Page:
     return page
 
 
-def test_a_running_allocation_leads_to_its_terminal_and_answers(window: Visitor, deployment: str) -> None:
+def test_terminal_of_a_running_allocation_opens_and_runs_commands(window: Visitor, deployment: str) -> None:
     page = window.open(f"/deployments/{deployment}/")
     open_tab(page, "Terminal")
     expect(page.locator("#terminal-state")).to_have_text("connected")
@@ -75,7 +75,7 @@ def test_the_shell_follows_the_windows_size(window: Visitor, deployment: str) ->
     shows(page, "second")
 
 
-def test_the_keyboard_is_not_trapped_and_the_end_is_a_click(window: Visitor, deployment: str) -> None:
+def test_terminal_does_not_trap_the_keyboard_and_ends_with_a_click(window: Visitor, deployment: str) -> None:
     page = connected(window, deployment)
     page.keyboard.press("Tab")
     expect(page.locator(".xterm-helper-textarea")).to_be_focused()
@@ -89,7 +89,7 @@ def test_the_keyboard_is_not_trapped_and_the_end_is_a_click(window: Visitor, dep
     shows(page, "again")
 
 
-def test_a_flood_is_held_up_and_can_be_ended(window: Visitor, deployment: str) -> None:
+def test_output_flood_is_throttled_and_can_be_interrupted(window: Visitor, deployment: str) -> None:
     page = connected(window, deployment)
     page.keyboard.type("yes flooding\n")
     shows(page, "flooding\nflooding")
@@ -99,7 +99,7 @@ def test_a_flood_is_held_up_and_can_be_ended(window: Visitor, deployment: str) -
 
 
 @pytest.mark.parametrize("theme", ["light", "dark"])
-def test_it_is_usable_on_a_phone_and_clean(
+def test_terminal_page_is_accessible_and_fits_a_phone(
     site: Site, browser: Browser, cookies: str, deployment: str, theme: str
 ) -> None:
     with visitor(browser, site, state=cookies, width=390, theme=theme) as window:

@@ -95,7 +95,7 @@ def drawn(page: Page, count: int) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_three_hundred_sites_are_drawn_found_and_opened_and_stay_where_they_are():
+def test_three_hundred_sites_are_drawn_searchable_and_keep_their_positions():
     with ExitStack() as stack:
         site = stack.enter_context(
             running_site({"DMS_P2P": "off", "DMS_PEER_HELLO_S": "3600", "DMS_P2P_GOSSIP_HELLO_S": "3600"})

@@ -43,7 +43,7 @@ def public(site: Site, deployment: str) -> int:
     return int(next(port["public"] for row in rows for port in row["ports"]))
 
 
-def test_a_drawn_port_leads_to_the_server(live: Site) -> None:
+def test_dynamic_port_reaches_the_server(live: Site) -> None:
     text = (ROOT / "examples" / "web-and-client.yaml").read_text()
     deployment = str(working.call(live, "new", Ensemble=text)["EnsembleID"])
     working.reached(live, deployment, "Running")
@@ -78,7 +78,7 @@ def test_a_port_that_is_taken_on_the_host_is_refused_by_its_number(live: Site) -
     working.shut_down(live, again)
 
 
-def test_datagrams_come_back(live: Site, machine_image: str) -> None:  # noqa: F811
+def test_udp_datagrams_are_echoed_through_a_published_port(live: Site, machine_image: str) -> None:  # noqa: F811
     port = free_port(socket.SOCK_DGRAM)
     for wanted in (port, 0):
         tree = working.ensemble(
@@ -129,7 +129,7 @@ def test_a_followed_log_shows_lines_as_they_come_and_ends_with_the_task(live: Si
     assert live.cli("logs", deployment, "--follow").stdout == "first\nlast\n"
 
 
-def test_who_writes_more_than_was_granted_is_ended_for_that(live: Site) -> None:
+def test_workload_that_exceeds_its_disk_limit_is_stopped_with_that_reason(live: Site) -> None:
     command = "dd if=/dev/zero of=/tmp/much bs=1M count=96; sleep 600"
     deployment = working.deploy(live, working.ensemble(command, disk="64MiB"))
     (row,) = working.reached(live, deployment, "Failed")["Allocations"]

@@ -68,7 +68,7 @@ def two() -> Iterator[Two]:
             shut_down(site, own, made.other)
 
 
-def test_verbs_take_the_own_name_and_that_with_an_owner(two: Two, tmp_path: Path) -> None:
+def test_commands_resolve_own_names_and_owner_qualified_names(two: Two, tmp_path: Path) -> None:
     for name, who in (("reports", "admin"), ("bob/reports", "bob")):
         assert two.site.cli("exec", name, "--", "cat", "/tmp/who").stdout.strip() == who
         assert who in two.site.cli("logs", name).stdout
@@ -88,7 +88,7 @@ def test_stats_and_the_completion_name_the_owner_of_another_deployment(two: Two)
     assert shell.cli().stdout.split() == ["plain,bob/reports"]
 
 
-def test_a_recipient_leaves_by_the_verb_and_by_the_button(two: Two, browser: Browser) -> None:
+def test_recipient_leaves_a_share_by_command_and_by_button(two: Two, browser: Browser) -> None:
     site = two.site
     site.cli("share", "reports", "bob")
     left = site.cli("--url", site.url, "--token", two.bob, "share", "admin/reports", "--leave")
@@ -105,7 +105,7 @@ def test_a_recipient_leaves_by_the_verb_and_by_the_button(two: Two, browser: Bro
     assert two.ask(two.bob, "share", ID="reports")["Shared"] == []
 
 
-def test_followed_logs_of_one_person_leave_one_for_another(two: Two) -> None:
+def test_one_user_cannot_take_all_log_follower_slots(two: Two) -> None:
     path = f"/allocations/{two.other}_here.one/logs/?follow=true"
     with two.http(two.bob) as bob, two.http(two.site.token) as admin:
 
@@ -120,7 +120,7 @@ def test_followed_logs_of_one_person_leave_one_for_another(two: Two) -> None:
         wait_for(lambda: status(bob) == 200, what="the place given back")
 
 
-def test_uploads_of_one_person_leave_one_for_another(two: Two) -> None:
+def test_one_user_cannot_take_all_upload_slots(two: Two) -> None:
     path, kind = "/dms/node/deployment/files/add", {"Content-Type": "application/octet-stream"}
     head = (
         f"POST /api/v1{path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {two.bob}\r\n"
@@ -138,7 +138,7 @@ def test_uploads_of_one_person_leave_one_for_another(two: Two) -> None:
         assert admin.post(path, content=b"", headers=kind).status_code == 200
 
 
-def test_visitors_and_one_person_leave_connections_for_another(two: Two) -> None:
+def test_visitors_and_one_user_cannot_take_all_connections(two: Two) -> None:
     site, port = two.site, urlsplit(two.site.url).port or 0
     name = two.ask(two.bob, "publish", EnsembleID="reports", Port=7000, Access="everybody")["WebName"]
     with ExitStack() as stack:

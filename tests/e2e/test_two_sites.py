@@ -84,7 +84,7 @@ def altered(link: str, **changes: Any) -> str:
     return f"{address}#{base64.urlsafe_b64encode(json.dumps(document).encode()).decode()}"
 
 
-def test_strangers_are_told_what_is_missing(sites):
+def test_unjoined_sites_are_told_what_is_missing(sites):
     a, b, _ = sites
     code, text = calls(b, a.url)
     assert code == 1
@@ -132,7 +132,7 @@ def test_a_link_joins_two_sites_and_no_third(sites):
     assert len(granted(a, did(b))) == 1
 
 
-def test_it_is_the_same_over_rest(sites):
+def test_joined_sites_invoke_each_other_over_rest(sites):
     a, b, _ = sites
     join(b, a)
     with rest(b) as client:
@@ -146,7 +146,7 @@ def test_it_is_the_same_over_rest(sites):
         assert client.get("/api/v1/peers/").json()["items"][0]["did"] == did(a)
 
 
-def test_whether_something_is_allowed_at_another_site(sites):
+def test_cap_check_reports_whether_another_site_allows_a_behavior(sites):
     a, b, c = sites
     join(b, a)
     hardware = "/dms/node/hardware"
@@ -169,7 +169,7 @@ def test_whether_something_is_allowed_at_another_site(sites):
     assert calls(b, did(a), f"{hardware}/usage") == (0, "")
 
 
-def test_what_is_revoked_counts_no_longer(sites):
+def test_revoked_token_is_refused_by_the_other_site(sites):
     a, b, _ = sites
     join(b, a)
     held = granted(a, did(b))
@@ -222,7 +222,7 @@ def test_a_token_with_any_field_altered_is_refused_with_the_reason(sites):
     assert "expired" in said(exp=1)
 
 
-def test_what_an_organisation_revokes_is_told_to_who_was_down(sites):
+def test_revocation_by_an_organisation_reaches_a_site_that_was_down(sites):
     """B is a member of C's network, which A trusts; C revokes B's membership while A is down."""
     a, b, c = sites
     # What A gave B itself: whom it has ended nobody else lets in.
@@ -278,7 +278,7 @@ def test_what_an_organisation_revokes_is_told_to_who_was_down(sites):
     assert peers[organisation]["state"] == "reachable"
 
 
-def test_the_same_in_the_browser(sites):
+def test_sites_are_joined_and_separated_in_the_browser(sites):
     """An invitation made on A's page is used on B's, shown on both, and ended on A's."""
     a, b, _ = sites
     with chromium() as browser, visitor(browser, a) as at_a, visitor(browser, b, width=390) as at_b:

@@ -47,7 +47,7 @@ def answers(site: Site, did: str) -> bool:
     return site.cli("peers", "ping", did, "--json", check=False).returncode == 0
 
 
-def test_a_site_that_loses_one_way_moves_to_the_other(sites):
+def test_site_that_loses_one_transport_switches_to_the_other(sites):
     a, b = sites
     did = b.document["did"]
     b.json("join", a.json("invite")["Link"], "--yes")
@@ -81,7 +81,7 @@ def test_connect_takes_addresses_of_both_kinds_and_dids_and_says_which_step_fail
         assert (done.returncode, json.loads(done.stdout)["Step"]) == (1, step), (place, done.stdout)
 
 
-def test_without_the_host_a_site_goes_on_over_https_and_says_so():
+def test_site_without_the_libp2p_host_uses_https_and_reports_it():
     with running_site() as site:
         said = site.json("peers", "self")
         assert said["Network"]["state"] == "off"
@@ -93,7 +93,7 @@ def test_without_the_host_a_site_goes_on_over_https_and_says_so():
         assert site.cli("peers", "dht").stdout == "(none)\n"
 
 
-def test_the_host_of_a_lone_site_starts_with_the_first_other_site():
+def test_libp2p_host_starts_when_the_first_other_site_is_added():
     alone = {"DMS_P2P": "", "DMS_P2P_MDNS": "off"}
     with running_site(P2P) as a, running_site(alone) as b, running_site(alone) as c:
         wait_for(lambda: up(a), timeout_s=PATIENCE_S, what="the libp2p host")

@@ -165,7 +165,7 @@ def only_place(web: Web, key: str) -> Iterator[None]:
         yield
 
 
-def test_a_limit_holds_for_both_together(first: Web, second: Web, key: str) -> None:
+def test_limit_applies_across_both_web_processes(first: Web, second: Web, key: str) -> None:
     with only_place(first, key), second.following(key) as refused:
         assert refused.status_code == 429
         assert json.loads(refused.read())["setting"] == "DMS_LOG_FOLLOWERS_MAX"
@@ -182,14 +182,14 @@ def test_a_connection_counts_again_after_redis_was_wiped(first: Web, second: Web
         assert not second.follows(key)
 
 
-def test_the_place_of_a_killed_process_returns(site: Site, first: Web, key: str) -> None:
+def test_slot_of_a_killed_process_is_released(site: Site, first: Web, key: str) -> None:
     with further_web(site) as third, only_place(third, key):
         assert not first.follows(key)
         os.kill(third.pid, signal.SIGKILL)
         wait_for(lambda: first.follows(key), what="the end of the lease")
 
 
-def test_wrong_passwords_count_together(first: Web, second: Web) -> None:
+def test_failed_logins_are_counted_across_processes(first: Web, second: Web) -> None:
     with_password(first.site, "dora")
     assert second.logs_in("dora", PASSWORD)
     for web in (first, second, first, second, first):
@@ -197,7 +197,7 @@ def test_wrong_passwords_count_together(first: Web, second: Web) -> None:
     assert not second.logs_in("dora", PASSWORD)
 
 
-def test_a_login_and_that_of_a_command_line_go_on_at_the_other(site: Site, first: Web, second: Web) -> None:
+def test_browser_and_device_logins_continue_on_the_other_process(site: Site, first: Web, second: Web) -> None:
     link = urlsplit(site.json("user", "login-link", "admin")["login_url"]).path
     with first.http() as browser, first.http() as laptop:
         assert post(browser, second.url + link).status_code == 302
@@ -212,7 +212,7 @@ def test_a_login_and_that_of_a_command_line_go_on_at_the_other(site: Site, first
         assert http.get("/api/v1/deployments/").status_code == 200
 
 
-def test_the_parts_of_an_upload_may_reach_both(first: Web, second: Web) -> None:
+def test_upload_chunks_may_go_to_either_process(first: Web, second: Web) -> None:
     path, kind = "/api/v1/dms/node/deployment/files/add", {"Content-Type": "application/octet-stream"}
     names = []
     for web, part in ((first, b"one part"), (second, b"another part")):
@@ -226,7 +226,7 @@ def test_the_parts_of_an_upload_may_reach_both(first: Web, second: Web) -> None:
         ]
 
 
-def test_a_terminal_opens_once_at_either(first: Web, second: Web, key: str) -> None:
+def test_terminal_ticket_works_once_across_processes(first: Web, second: Web, key: str) -> None:
     path = first.ask("/dms/node/allocation/exec", EnsembleID=key, Command=["cat", "/tmp/index.html"])["Path"]
     with second.socket(path) as terminal:
         assert b"hello" in b"".join(message for message in terminal if isinstance(message, bytes))
@@ -234,7 +234,9 @@ def test_a_terminal_opens_once_at_either(first: Web, second: Web, key: str) -> N
         assert "ticket_spent" in str(terminal.recv(WAIT_S))
 
 
-def test_tickets_for_a_service_count_at_the_other(site: Site, first: Web, second: Web, key: str) -> None:
+def test_service_tickets_are_valid_on_the_other_process(
+    site: Site, first: Web, second: Web, key: str
+) -> None:
     with second.socket(first.ask("/dms/node/deployment/open", EnsembleID=key, Port=7000)["Path"]) as port:
         assert "opened" in json.loads(port.recv(WAIT_S))
     with first.http() as browser:
@@ -251,7 +253,7 @@ def test_tickets_for_a_service_count_at_the_other(site: Site, first: Web, second
         )
 
 
-def test_live_pages_at_both_get_an_update_once(site: Site, first: Web, second: Web) -> None:
+def test_live_pages_on_both_processes_get_an_update_once(site: Site, first: Web, second: Web) -> None:
     # Nothing else may change it meanwhile. A running one changes when it counts as up, and when a terminal has closed.
     key = deploy(site, ensemble("true") | {"exclude_peers": [site.read("/nodes/")["items"][0]["peer_id"]]})
     reached(site, key, "Failed")
@@ -269,7 +271,7 @@ def test_live_pages_at_both_get_an_update_once(site: Site, first: Web, second: W
             assert "subscribed" in json.loads(page.recv(WAIT_S))
 
 
-def test_a_revocation_at_one_ends_a_connection_at_the_other(first: Web, second: Web) -> None:
+def test_revocation_on_one_process_ends_a_connection_on_the_other(first: Web, second: Web) -> None:
     first.ask("/dms/user/add", Name="sam", Role="viewer")
     token = first.ask("/dms/token/new", User="sam", Name="test")
     with second.socket("/ws/live/", token["Token"]) as page:
@@ -283,7 +285,7 @@ def test_a_revocation_at_one_ends_a_connection_at_the_other(first: Web, second: 
     assert closed.value.rcvd.code == ACCESS_ENDED
 
 
-def test_either_has_the_metrics_of_both(first: Web, second: Web) -> None:
+def test_either_process_reports_the_metrics_of_both(first: Web, second: Web) -> None:
     def counted(web: Web) -> float:
         lines = web.ask("/dms/node/metrics/get")["Text"].splitlines()
         begins = 'dms_invocations_total{behavior="/dms/user/list"'
@@ -295,7 +297,7 @@ def test_either_has_the_metrics_of_both(first: Web, second: Web) -> None:
     assert [counted(first), counted(second)] == [before + 2] * 2
 
 
-def test_people_log_in_and_limits_hold_in_each_while_redis_is_silent(
+def test_login_works_and_limits_apply_per_process_while_redis_is_unresponsive(
     site: Site, first: Web, key: str
 ) -> None:
     with_password(first.site, "finn")

@@ -37,7 +37,7 @@ def web(folder: Path) -> Iterator[str]:
         thread.join()
 
 
-def test_the_example_from_its_image_to_the_power_button(
+def test_vm_example_boots_serves_and_shuts_down_by_power_button(
     site: Site, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     require("qemu")
@@ -93,7 +93,7 @@ def test_the_example_from_its_image_to_the_power_button(
     assert site.ask("/dms/node/resources/allocated") == before
 
 
-def test_a_machine_is_started_and_stopped_without_an_ensemble(site: Site, tmp_path: Path) -> None:
+def test_vm_is_started_and_stopped_without_an_ensemble(site: Site, tmp_path: Path) -> None:
     """The disk has no system: what counts is that the machine has it."""
     require("qemu")
     disk = tmp_path / "disk.raw"

@@ -48,7 +48,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         yield made
 
 
-def test_a_database_that_is_being_written_comes_back_whole(site: Site, tmp_path: Path) -> None:
+def test_database_backed_up_during_writes_is_restored_consistently(site: Site, tmp_path: Path) -> None:
     with closing(engine.client()) as client:
         image, file = postgres_image.build(client), tmp_path / "compose.yaml"
 
@@ -97,7 +97,7 @@ def test_a_database_that_is_being_written_comes_back_whole(site: Site, tmp_path:
     site.cli("stop", "bank", "--wait", timeout_s=WAIT_S)
 
 
-def test_the_pages_save_a_volume_and_restore_a_file_and_the_whole(site: Site, browser: Browser) -> None:
+def test_pages_back_up_a_volume_and_restore_a_file_and_the_whole_volume(site: Site, browser: Browser) -> None:
     site.cli(
         "run",
         "-v",

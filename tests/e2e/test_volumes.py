@@ -33,7 +33,7 @@ def disk(site: Site, part: str) -> int:
     return int(site.json("resources")[part]["disk_bytes"])
 
 
-def test_what_volumes_hold_is_offered_to_nobody_until_they_are_deleted(small: Site) -> None:
+def test_disk_used_by_volumes_is_not_offered_until_they_are_deleted(small: Site) -> None:
     assert run(small, "kept", "600MiB", "dd if=/dev/zero of=/d/x bs=1M count=500").returncode == 0
     assert 500 * MIB <= disk(small, "volumes") < 501 * MIB
     refused = run(small, "other", "600MiB", "true")

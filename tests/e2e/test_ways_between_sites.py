@@ -83,7 +83,7 @@ def pair(bed: Bed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         yield running
 
 
-def test_two_sites_behind_nat_find_a_direct_way(pair: Pair) -> None:
+def test_two_sites_behind_nat_connect_directly(pair: Pair) -> None:
     assert pair.answers()
     pair.comes_to("direct")
 
@@ -98,7 +98,7 @@ def test_two_deployments_between_the_same_machines_stay_apart(bed: Bed, pair: Pa
     assert pair.answers()
 
 
-def test_the_orchestrator_relays_while_the_direct_way_is_cut(bed: Bed, pair: Pair) -> None:
+def test_orchestrator_relays_while_the_direct_link_is_cut(bed: Bed, pair: Pair) -> None:
     bed.cli("partition", "site2|site3")
     try:
         assert pair.comes_to("relayed")["Relay"] == "site1"
@@ -108,7 +108,7 @@ def test_the_orchestrator_relays_while_the_direct_way_is_cut(bed: Bed, pair: Pai
     pair.comes_to("direct")
 
 
-def test_link_and_timeline_say_since_when_there_is_no_way(bed: Bed, pair: Pair) -> None:
+def test_link_status_and_timeline_show_since_when_there_is_no_connection(bed: Bed, pair: Pair) -> None:
     def told() -> int:
         return pair.home.cli("get", "events", pair.key, "-o", "wide").stdout.count("no way")
 

@@ -69,7 +69,7 @@ def test_a_broadcast_is_answered_by_each_node(site: Site, root: Signer) -> None:
     assert [root.said(one, asked) for one in answer.json()] == [{"DID": {"uri": root.did}}]
 
 
-def test_what_is_no_broadcast_is_a_bad_request(site: Site, root: Signer) -> None:
+def test_non_broadcast_message_to_the_broadcast_endpoint_is_a_bad_request(site: Site, root: Signer) -> None:
     answer = root.post("broadcast", root.envelope("/public/hello"))
     assert answer.status_code == 400
     assert answer.json()["error"] == "message is not a broadcast message"
@@ -96,7 +96,7 @@ def test_each_check_that_fails_is_named_in_a_signed_reply(root: Signer) -> None:
     assert HELLO_TOPIC in wrong["detail"]
 
 
-def test_what_names_no_sender_for_certain_is_refused_without_a_reply(root: Signer) -> None:
+def test_envelope_without_a_verifiable_sender_is_refused_without_a_signed_reply(root: Signer) -> None:
     answer = root.post("invoke", tampered(root.envelope("/public/hello")))
     assert answer.status_code == 401
     assert answer.json()["type"].endswith(":signature_verification_failed")
@@ -105,7 +105,7 @@ def test_what_names_no_sender_for_certain_is_refused_without_a_reply(root: Signe
     assert root.post("invoke", json.dumps(misled).encode()).status_code == 404
 
 
-def test_a_stranger_needs_a_capability_and_gets_along_with_one(site: Site, root: Signer) -> None:
+def test_unknown_key_is_refused_until_it_is_granted_a_capability(site: Site, root: Signer) -> None:
     stranger = Signer(site)
     refused = stranger.invoke(stranger.envelope("/public/hello"))
     assert (refused["status"], refused["capability"]) == (403, "/public/hello")
@@ -122,7 +122,7 @@ def test_a_stranger_needs_a_capability_and_gets_along_with_one(site: Site, root:
     assert stranger.invoke(stranger.envelope("/public/hello"))["status"] == 403
 
 
-def test_what_a_key_deploys_is_its_own(site: Site, root: Signer) -> None:
+def test_deployment_belongs_to_the_key_that_submitted_it(site: Site, root: Signer) -> None:
     owner, other = Signer(site), Signer(site)
     for signer in (owner, other):
         site.cli("cap", "grant", signer.did, "/dms/node/deployment", "--days", "1")
@@ -138,9 +138,7 @@ def test_what_a_key_deploys_is_its_own(site: Site, root: Signer) -> None:
     assert (listed["Deployments"], listed["Total"]) == ({}, 0)
 
 
-def test_a_key_of_the_keystore_brings_the_tokens_it_was_given(
-    site: Site, root: Signer, tmp_path: Path
-) -> None:
+def test_keystore_key_sends_the_tokens_it_was_granted(site: Site, root: Signer, tmp_path: Path) -> None:
     did = site.json("key", "new", "carol")["did"]
     denied = site.json("actor", "msg", "/public/hello", "--invoke", "--context", "carol")
     code, text = refusal_of(site, "actor", "invoke", "-", stdin=json.dumps(denied))

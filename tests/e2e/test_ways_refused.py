@@ -79,7 +79,7 @@ def named(problem: dict[str, Any], name: str, allowance: str) -> None:
 
 
 @pytest.mark.parametrize(("name", "value", "allowance"), FORBIDDEN, ids=IDS)
-def test_a_forbidden_option_is_refused_by_every_way_in(
+def test_forbidden_option_is_refused_by_every_interface(
     http: httpx.Client, site: Site, root: Signer, tmp_path: Path, name: str, value: Any, allowance: str
 ) -> None:
     before = deployments(http)
@@ -98,7 +98,7 @@ def test_a_forbidden_option_is_refused_by_every_way_in(
     assert deployments(http) == before
 
 
-def test_what_the_owner_enables_is_let_in_and_that_alone(http: httpx.Client, site: Site) -> None:
+def test_owners_allowance_admits_only_that_option(http: httpx.Client, site: Site) -> None:
     node_settings(site, location={}, allowances=["host_namespaces"])
     try:
         answer = http.post(NEW, json={"Ensemble": ensemble("network_mode", "host")})
@@ -147,7 +147,7 @@ SLICES = 4
 
 
 @pytest.mark.parametrize("first", range(SLICES))
-def test_nonsense_is_refused_and_never_breaks_anything(http: httpx.Client, first: int) -> None:
+def test_garbage_input_to_every_behavior_causes_no_server_error(http: httpx.Client, first: int) -> None:
     # With a row to look at, lookups by the ids that are given really happen.
     hello = (ROOT / "examples" / "hello.yaml").read_text()
     assert http.post(NEW, json={"Ensemble": hello}).status_code == 200
@@ -169,7 +169,7 @@ def test_nonsense_is_refused_and_never_breaks_anything(http: httpx.Client, first
         assert answer.status_code < 500, body[:60]
 
 
-def test_a_search_for_a_book_is_refused(http: httpx.Client) -> None:
+def test_overlong_search_text_is_refused(http: httpx.Client) -> None:
     for name in ("deployments", "events", "allocations", "nodes", "audit"):
         answer = http.get(f"/{name}/", params={"search": "x" * 60_000})
         assert answer.status_code == 400, name
@@ -178,7 +178,7 @@ def test_a_search_for_a_book_is_refused(http: httpx.Client) -> None:
         assert http.get(f"/{name}/", params={"search": "x" * 255}).status_code == 200
 
 
-def test_a_body_beyond_the_bound_is_refused(http: httpx.Client) -> None:
+def test_oversized_request_body_is_refused(http: httpx.Client) -> None:
     for path in (NEW, "/public/hello", "/actor/invoke"):
         answer = http.post(path, content=b" " * (4 << 20), headers={"Content-Type": "application/json"})
         assert answer.status_code in (400, 413), path
@@ -189,7 +189,7 @@ def test_a_body_beyond_the_bound_is_refused(http: httpx.Client) -> None:
     assert answer.json()["detail"]
 
 
-def test_envelopes_that_are_none_are_refused(root: Signer) -> None:
+def test_malformed_envelopes_are_refused(root: Signer) -> None:
     for body in (b"", b"{", b"[]", b"null", b'"x"', b'{"nonce": 1e400}', b"{}", deep(20_000), b"\xff"):
         for verb in ("send", "invoke", "broadcast"):
             answer = root.post(verb, body)

@@ -47,14 +47,14 @@ def walk(folder: Path, seed: int, steps: int, choices: list[Step] = STEPS) -> No
 
 
 @pytest.mark.ci
-def test_a_short_walk_keeps_the_three_rules(tmp_path: Path) -> None:
+def test_short_random_walk_keeps_the_invariants(tmp_path: Path) -> None:
     # The steps of the other modules take long, and have their own tests below.
     walk(tmp_path, 0, 12, [step for step in STEPS if step.take.__module__ == Step.__module__])
 
 
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize(("seed", "steps"), WALKS, ids=range(len(WALKS)))
-def test_a_long_walk_keeps_the_three_rules(tmp_path: Path, seed: int, steps: int) -> None:
+def test_long_random_walk_keeps_the_invariants(tmp_path: Path, seed: int, steps: int) -> None:
     walk(tmp_path, seed, steps)
 
 
