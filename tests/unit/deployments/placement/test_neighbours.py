@@ -210,7 +210,7 @@ def test_queue_forecast_counts_the_capacity_of_an_update_once() -> None:
     assert (Reservation.objects.count(), sum(one.amount.cpu_centicores for one in found)) == (2, 200)
 
 
-def test_failed_successor_restarts_without_restarting_other_services() -> None:
+def test_monitored_successor_restarts_without_restarting_other_services() -> None:
     row = running(db=service(), web=service(1))
     new = standing_by(row, db=service(), web=service(2, failure_recovery="one_for_all"))["web"]
     worked(row)

@@ -144,7 +144,7 @@ def test_ignored_field_warns_and_is_refused_in_strict_mode(changes: dict[str, An
     assert refused.value.code == "warnings" and path in refused.value.detail
 
 
-def test_ignored_field_with_an_empty_value_gives_no_warning() -> None:
+def test_ignored_field_with_an_empty_or_off_value_gives_no_warning() -> None:
     text = given(node={"redundancy": 0}, subnet={"join": False}, contracts={}, keys={})
     assert parse_ensemble(text).all_warnings == ()
     parse_submitted_file(text, strict=True)
