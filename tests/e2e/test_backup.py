@@ -89,7 +89,7 @@ def test_backup_of_a_running_site_restores_onto_an_empty_home(tmp_path: Path) ->
         assert containers(kept) == []
 
 
-def test_a_restored_site_opens_the_secrets_of_its_stored_settings(tmp_path: Path) -> None:
+def test_restored_site_decrypts_the_secrets_of_its_stored_settings(tmp_path: Path) -> None:
     file = tmp_path / "site.dmsbackup"
     stored = {
         "address": "https://dms.example.org",

@@ -96,7 +96,7 @@ def test_stock_celery_beat_waits_takes_over_and_leaves_no_file(site: Site, tmp_p
     wait_for(lambda: sender(site) == inside.pid, what="the first beat")
 
 
-def test_another_scheduler_is_refused(site: Site, tmp_path: Path) -> None:
+def test_beat_refuses_a_custom_scheduler_option(site: Site, tmp_path: Path) -> None:
     command = [*BEAT, "--scheduler", "celery.beat:Scheduler"]
     done = subprocess.run(
         command, cwd=tmp_path, env=environment_of(site), capture_output=True, text=True, timeout=90

@@ -13,7 +13,7 @@ from tests.support.git_server import serving
 from tests.support.require import require
 
 
-def test_an_app_keeps_its_password_and_its_address_over_a_newer_commit(
+def test_app_keeps_its_password_and_address_when_updated_to_a_newer_commit(
     window: Visitor, tmp_path: Path
 ) -> None:
     require("docker")

@@ -83,7 +83,7 @@ def test_named_projects_have_their_own_volumes_unless_they_run_on_those_of_relea
     assert rows("prod") == ""
 
 
-def test_start_keeps_the_order_through_a_completed_task(site: Site, compose) -> None:
+def test_start_keeps_the_dependency_order_across_a_completed_task(site: Site, compose) -> None:
     Path("compose.yaml").write_text(ORDERED)
     compose("up", "-d")
     compose("exec", "-T", "web", "rm", "/d/ready")

@@ -20,7 +20,7 @@ case $found in 0) while sleep 0.5; do date +%s > next; mv next out/time; done;; 
 """
 
 
-def test_job_continues_from_its_copy_and_then_with_the_results_of_its_failure(browser):
+def test_job_resumes_elsewhere_from_its_results_copy_and_again_after_a_failure(browser):
     for requirement in ("assets", "docker", "postgres", "redis"):
         require(requirement)
     with machines(TIMERS) as cluster, Client(home=cluster.host.home) as client:

@@ -172,7 +172,7 @@ def rented(here, there, notice):
     return did
 
 
-def test_work_goes_on_under_the_next_contract_and_moves_home_when_the_last_one_ends(bed, tmp_path):
+def test_work_continues_under_the_next_contract_and_moves_back_when_the_last_one_ends(bed, tmp_path):
     here, there = bed.sites
     first, second = rented(here, there, "5s"), rented(here, there, "30s")
     key = deploy(here, written(tmp_path, work(first)), "--name", "tenant")["id"]

@@ -158,7 +158,7 @@ def test_one_off_inherits_its_services_settings_and_leaves_the_deployment_unchan
     ]
 
 
-def test_a_one_off_does_not_answer_to_the_name_of_its_service(project: Project) -> None:
+def test_one_off_is_not_reachable_under_the_dns_name_of_its_service(project: Project) -> None:
     script = "httpd -p 5000 -h /tmp; for n in 1 2 3 4 5 6; do wget -qO- http://db:5000/starts; done"
     said = project.dms("run", "--service", "db", "--deployment", "daily", "--rm", "--", "sh", "-c", script)
     assert said == "start\n" * 6

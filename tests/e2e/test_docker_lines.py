@@ -183,7 +183,7 @@ def test_a_server_answers_at_its_port_and_is_started_or_removed_right_after_its_
     assert "is deleted" in typed(f"docker rm {key}")
 
 
-def test_a_container_does_not_see_the_files_of_the_one_before(typed: Shell) -> None:
+def test_container_does_not_see_the_files_of_the_previous_run(typed: Shell) -> None:
     assert typed("docker run --rm alpine touch greeting.txt") == ""
     assert "No such file" in typed("docker run --rm alpine stat greeting.txt", code=1)
 

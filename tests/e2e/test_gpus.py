@@ -175,7 +175,7 @@ def test_job_is_placed_again_when_a_card_fails_at_the_start(lender, borrower, si
     assert read_statuses(lender)[0] == "faulty"
 
 
-def test_job_that_died_of_dead_cuda_resumes_with_its_results(lender, borrower, simulation):
+def test_job_that_failed_from_a_cuda_fault_resumes_with_its_results(lender, borrower, simulation):
     def wait_for_status(*statuses):
         wait_for(
             lambda: find_deployment(borrower, "train")["status"] in statuses,

@@ -88,7 +88,7 @@ def test_logs_of_all_processes_reach_a_collector_and_tolerate_its_death(observed
     assert [one["path"] for one in bad["errors"]] == ["level", "interval"]
 
 
-def test_a_trace_has_a_behavior_its_tasks_and_the_executor(observed: Site) -> None:
+def test_trace_has_spans_for_the_behavior_its_tasks_and_the_executor(observed: Site) -> None:
     with collector() as apm, elastic() as index:
         observed.cli("logger", "--otlp", f"{apm.url}/v1/traces", "--elastic", index.url, "--interval", "1")
 

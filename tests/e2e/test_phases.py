@@ -101,7 +101,7 @@ def test_deadline_while_provisioning_is_given_as_the_failure_reason(live: Site, 
     nothing_is_left(live, *both)
 
 
-def test_slow_starts_never_keep_a_quick_one_or_a_shutdown_waiting(live: Site, slow_image: str) -> None:
+def test_slow_starts_do_not_delay_a_quick_start_or_a_shutdown(live: Site, slow_image: str) -> None:
     slow = [working.deploy(live, slow_pull(slow_image)) for _ in range(17)]
     for deployment in slow:
         wait_for(partial(starting, live, deployment), what="the pull")

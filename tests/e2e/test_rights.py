@@ -26,7 +26,7 @@ def deployment(site: Site) -> str:
 
 
 @pytest.mark.ci
-def test_a_followed_log_ends_with_the_account_and_says_why(site: Site, deployment: str) -> None:
+def test_followed_log_ends_with_a_reason_when_the_account_is_disabled(site: Site, deployment: str) -> None:
     site.cli("user", "add", "follower", "--role", "viewer")
     site.cli("share", deployment, "follower")
     token = site.json("user", "token", "follower")["token"]

@@ -176,7 +176,7 @@ def computer(site, tmp_path):
     return Computer.of(site, folder)
 
 
-def test_a_command_gets_its_input_and_gives_both_streams_and_its_code(computer, box):
+def test_ssh_command_gets_stdin_and_returns_both_streams_and_its_exit_code(computer, box):
     commands_work(computer, "Box.dms")
 
 
@@ -227,7 +227,7 @@ def test_an_upload_beyond_the_disk_limit_fails_and_the_service_goes_on(computer,
     assert int(computer.says("ssh", "Box.dms", "wc -c </tmp/large; rm /tmp/large")) <= 64 << 20
 
 
-def test_a_terminal_follows_its_size_and_passes_ctrl_c_on(computer, box):
+def test_ssh_terminal_follows_resizes_and_forwards_ctrl_c(computer, box):
     ours, theirs = pty.openpty()
     fcntl.ioctl(ours, termios.TIOCSWINSZ, struct.pack("4H", 31, 97, 0, 0))
     line = "trap 'stty size' WINCH; trap 'exit 9' INT; stty size; while :; do sleep 0.1; done"
@@ -274,7 +274,7 @@ def test_dms_ssh_needs_no_configuration_and_its_command_is_audited(site, compute
     wait_for(lambda: column(site, wanted), what="the entry")
 
 
-def test_a_guest_with_only_a_login_gets_in_until_the_share_ends(site, box, tmp_path):
+def test_guest_with_only_a_login_can_use_ssh_until_the_share_ends(site, box, tmp_path):
     site.cli("user", "add", "gus", "--role", "deployer")
     token, laptop = site.json("user", "token", "gus")["token"], replace(site, home=tmp_path / "laptop")
     SavedLogin(site.url, token).save(Home(laptop.home))

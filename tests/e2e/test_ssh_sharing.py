@@ -179,7 +179,7 @@ def test_interrupt_of_first_command_leaves_the_second_running(computer, box):
             assert second.communicate(b"still", timeout=60) == (b"still", b"")
 
 
-def test_replacement_gets_the_next_command_and_ends_the_server(site, computer):
+def test_replacing_the_deployment_ends_the_server_and_serves_the_next_command(site, computer):
     old = start_deployment(site, "passed")
     checking = replace(computer, environment=computer.environment | {CHECK: "0.5"})
     server, _ = start_server(checking, "passed.dms")
@@ -197,7 +197,7 @@ def test_replacement_gets_the_next_command_and_ends_the_server(site, computer):
 
 @pytest.mark.parametrize("check_s", ["0.5", "600"], ids=["while idle", "at the next command"])
 @pytest.mark.parametrize("cause", ["logout", "token", "share"])
-def test_lost_right_ends_the_server_and_is_explained(site, computer, box, cause, check_s):
+def test_losing_access_ends_the_server_with_an_explanation(site, computer, box, cause, check_s):
     token, host = log_in_guest(site, computer, box), f"{box[:12]}.dms"
     computer.environment[CHECK] = check_s
     server, path = start_server(computer, host)
@@ -217,7 +217,7 @@ def test_lost_right_ends_the_server_and_is_explained(site, computer, box, cause,
         assert message in computer.run("ssh", host, "true", code=255).stderr
 
 
-def test_server_keeps_nothing_awake_and_shows_the_waking(site, computer):
+def test_shared_server_does_not_prevent_sleep_and_shows_wake_progress(site, computer):
     key = start_deployment(site, "nap", sleep_after="5s")
     computer.environment[CHECK] = "1"
     computer.run("ssh", "nap.dms", "true")

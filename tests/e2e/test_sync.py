@@ -77,7 +77,7 @@ def test_sync_works_on_macos_with_only_the_command_line(site, folder, tmp_path):
     assert differences(folder, tmp_path / "back") == ""
 
 
-def test_the_quota_stops_a_sync_and_nobody_else_reads_the_volume(site, folder, tmp_path):
+def test_quota_stops_a_sync_and_other_users_cannot_read_the_volume(site, folder, tmp_path):
     logins = {}
     for name in ("cleo", "dan"):
         site.cli("user", "add", name, "--role", "deployer")

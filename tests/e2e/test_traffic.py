@@ -60,7 +60,7 @@ def test_dynamic_port_reaches_the_server(live: Site) -> None:
     assert answer() == ""
 
 
-def test_a_port_that_is_taken_on_the_host_is_refused_by_its_number(live: Site) -> None:
+def test_port_taken_on_the_host_is_refused_with_its_number(live: Site) -> None:
     with socket.socket() as taken:
         port = free_port()
         taken.bind(("0.0.0.0", port))

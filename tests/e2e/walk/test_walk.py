@@ -58,7 +58,7 @@ def test_long_random_walk_keeps_the_invariants(tmp_path: Path, seed: int, steps:
     walk(tmp_path, seed, steps)
 
 
-def test_a_job_reads_only_data_of_the_owner_that_was_meant(tmp_path: Path) -> None:
+def test_job_reads_only_the_data_of_the_intended_owner(tmp_path: Path) -> None:
     with two_sites(tmp_path) as sites:
         walker = Walker(sites, 0)
         for take in (namesakes.schedule_with_equal_dataset_names, namesakes.chain_with_equal_job_names):
@@ -69,7 +69,7 @@ def test_a_job_reads_only_data_of_the_owner_that_was_meant(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     ("node", "take"), [(OWN, pauses.change_a_secret), (PROVIDER, pauses.drain_for_a_while)]
 )
-def test_container_keeps_its_files(tmp_path, node, take):
+def test_container_keeps_its_files_when_a_new_version_is_applied(tmp_path, node, take):
     with two_sites(tmp_path) as sites:
         walker = Walker(sites, 0)
         owner = walker.people[0]

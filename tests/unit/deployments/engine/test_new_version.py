@@ -137,7 +137,7 @@ def test_a_refused_version_leaves_the_old_one_running(shop: Shop, old: Deploymen
 
 
 @pytest.mark.parametrize("fault", ["too large", "no image"])
-def test_failed_replacement_keeps_the_old_version_and_is_reported_on_both(
+def test_failed_replacement_keeps_the_old_version_and_is_reported_on_both_deployments(
     shop: Shop, old: Deployment, fault: str
 ) -> None:
     new = shop.replace(cores=3) if fault == "too large" else fail_on_missing_image(shop.replace())

@@ -118,7 +118,7 @@ def test_no_replica_starts_if_one_cannot_be_prepared() -> None:
     assert (row.status, Allocation.objects.filter(started_at__isnull=False).count()) == (states.FAILED, 0)
 
 
-def test_replicas_on_one_machine_have_their_names_before_they_are_up() -> None:
+def test_replicas_on_one_machine_get_dns_names_before_they_are_up() -> None:
     row = submit(group(spread=False, type="service"))
     prepare(row, "train-1", "train-2", "train-3")
     for instance in Allocation.objects.all():

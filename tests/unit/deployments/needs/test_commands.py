@@ -63,7 +63,7 @@ def test_each_mutating_behavior_checks_waiting_work_or_is_exempt_with_a_reason()
     assert sorted(decided) == sorted(changing), "it is gone, or is named twice"
 
 
-def test_header_is_short_ascii_and_counts_what_does_not_fit():
+def test_affected_work_header_is_short_ascii_and_counts_omitted_entries():
     value = build_warning_headers(["größe\r\n" * 20] * 50)[WARNINGS_HEADER]
     *shown, rest = json.loads(value)
     assert value.isascii() and value.isprintable() and len(value) <= HEADER_MAX_BYTES

@@ -122,7 +122,7 @@ def test_smaller_offer_affects_only_work_without_another_machine(site):
     assert recheck()[0].startswith("the schedule nightly of alice")
 
 
-def test_service_outside_its_hours_is_named_once(site):
+def test_service_outside_its_hours_appears_once_in_the_warnings(site):
     deployment = running(site, notebook() | {"hours": "mon-sun 08:00-18:00"})
     advance_schedule(Schedule.objects.get().pk, timezone.now().replace(hour=20) + timedelta(days=1))
     played(deployment)
@@ -131,14 +131,14 @@ def test_service_outside_its_hours_is_named_once(site):
     ]
 
 
-def test_evicted_work_is_named(site):
+def test_offboarding_warns_about_evicted_work(site):
     deployment = running(site)
     run(site.admin, "node/drain", NoticeSeconds=0)
     played(deployment)
     assert "waiting deployment lab of alice" in decline(site.admin, "node/onboarding/offboard")
 
 
-def test_leaving_a_team_takes_its_registry_login(site):
+def test_leaving_a_team_warns_about_losing_its_registry_login(site):
     run(site.admin, "organisation/new", Name="uni")
     run(site.admin, "team/new", Name="uni/ml")
     run(site.admin, "organisation/member", Organisation="uni", User="alice", Level="member")
@@ -180,7 +180,7 @@ def test_deleting_an_unnamed_volume_warns_about_its_sleeping_deployment(site):
     )
 
 
-def test_stopping_a_predecessor_names_jobs_that_need_its_success(site):
+def test_stopping_a_predecessor_warns_about_jobs_that_need_its_success(site):
     job = world.ensemble({"job": world.allocation()})
     first = running(site, job, name="prepare")
     for name, any_end in (("train", False), ("clean", True)):

@@ -153,7 +153,7 @@ def test_site_commands_take_the_listed_name_of_a_machine(here, there):
 
 
 @pytest.mark.parametrize("machines", [1, 2])
-def test_the_update_of_a_template_keeps_its_place(here, there, machines):
+def test_template_update_keeps_the_chosen_machine_or_site(here, there, machines):
     if machines == 2:
         add_second_machine(there)
     text = call(here, "deployment/plan/template", Name="workspace", On=there.other.name)["Ensemble"]

@@ -149,7 +149,7 @@ def test_update_waits_for_a_port_held_by_another_balancer() -> None:
     finished(row)
 
 
-def test_an_allocation_changes_alone_although_another_has_its_port_with_another_protocol() -> None:
+def test_update_does_not_affect_an_allocation_with_the_same_port_on_another_protocol() -> None:
     def both(version: int) -> dict[str, Any]:
         made = tree(a=service(ports=[20_000]), b=service(version, ports=[20_000]))
         made["nodes"]["here"]["ports"][1]["protocol"] = "udp"

@@ -133,7 +133,7 @@ def test_local_users_may_bind_ports_that_other_sites_may_not() -> None:
 
 
 @pytest.mark.django_db
-def test_one_number_serves_tcp_and_udp() -> None:
+def test_same_port_number_serves_tcp_and_udp() -> None:
     node, owner = world.make_node(), world.make_owner()
     tree = of({"public": 20053}, {"public": 20053, "protocol": "udp"}, {"public": 0, "private": 80})
     deployment = world.submit(node, owner, tree)

@@ -74,7 +74,7 @@ def test_explicit_setting_holds_for_all_releases():
     assert numbers.job_orphaned_s == numbers.job_orphaned_earlier_s == 120
 
 
-def test_own_downtime_neither_counts_nor_resets_the_silence(machine, node, guest):
+def test_own_downtime_neither_adds_to_nor_resets_the_offline_time_of_a_guest(machine, node, guest):
     guest.run("two")
     stay_on(machine, node, 6 * DAY)
     machine.passes(30 * DAY)
@@ -119,7 +119,7 @@ def test_suspended_hours_are_free(machine, node, guest, starting, hours):
     assert so_far()[0] == hours * HOUR
 
 
-def test_end_right_after_a_resume_does_not_charge_the_suspend(machine, node, guest):
+def test_job_ending_right_after_a_resume_is_not_charged_for_the_suspend(machine, node, guest):
     guest.run("two")
     stay_on(machine, node, HOUR)
     machine.passes(8 * HOUR)

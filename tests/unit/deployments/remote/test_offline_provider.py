@@ -207,7 +207,7 @@ def test_evicted_task_waits_for_its_results_and_then_continues_with_them(here, t
     assert again(deployment).status == "Running" and list_sent_checkpoints(there, deployment) == [DIGEST]
 
 
-def test_checkpoint_goes_to_no_site_that_would_ignore_it(here, there):
+def test_checkpoint_is_not_sent_to_a_site_that_does_not_support_it(here, there):
     deployment = run_task(here, there)
     interrupt(there, deployment, "evicted")
     store_checkpoint(list_due_checkpoints().get(), DIGEST)
@@ -216,7 +216,7 @@ def test_checkpoint_goes_to_no_site_that_would_ignore_it(here, there):
     assert "checkpoint needs release 0.5.0" in str(again(deployment).reasons)
 
 
-def test_task_can_opt_out_of_its_results(here, there):
+def test_task_can_opt_out_of_resuming_from_its_results(here, there):
     deployment = run_task(here, there, fresh_results=True)
     interrupt(there, deployment, "evicted")
     place_again(deployment)

@@ -96,7 +96,7 @@ def last_request(there, deployment):
     return instance
 
 
-def test_evicted_job_stays_wanted_at_its_lender_which_resumes_it(here, there):
+def test_evicted_job_stays_assigned_to_its_lender_which_resumes_it(here, there):
     deployment = run_job(here, there)
     report(there, deployment, **EVICTED)
     steps(deployment)
@@ -139,7 +139,7 @@ def test_job_continues_elsewhere_only_after_the_lender_has_given_it_up(here, the
     assert (again(successor).desired, successor.checkpoint) == ("run", FIRST)
 
 
-def test_job_that_was_resumed_before_the_give_up_passes_on_its_newer_results(here, there):
+def test_job_resumed_before_it_was_given_up_passes_on_its_newer_results(here, there):
     deployment = run_job(here, there)
     evict_and_fetch(there, deployment)
     offer_own_machine(here)

@@ -78,7 +78,7 @@ def test_evicted_job_is_resumed_with_its_results_when_the_owner_has_finished(nod
     assert not guest.report()["main", 1].paused and guest.report()["main", 1].interruption is None
 
 
-def test_repeated_part_does_not_end_the_pause(node, guest):
+def test_repeated_part_request_does_not_end_the_pause(node, guest):
     run_job(guest)
     evict(guest)
     guest.send(asleep=True)

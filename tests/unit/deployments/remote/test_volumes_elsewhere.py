@@ -119,7 +119,9 @@ def test_a_path_does_not_mount_a_volume_that_several_people_used(
 
 
 @across
-def test_the_next_commit_names_the_volume_that_must_exist(here: House, there: Provider, stored: str) -> None:
+def test_next_commit_lists_the_volume_that_must_already_exist(
+    here: House, there: Provider, stored: str
+) -> None:
     running(here, there, **mounting())
     assert there.committed["Volumes"] == {}
     take_work(here)

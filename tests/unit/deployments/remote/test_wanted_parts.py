@@ -68,7 +68,7 @@ def test_instance_reserves_capacity_and_starts_only_when_desired_to_run(site: Or
     assert respond_with_job_report(ID, timezone.now()).generation == 2
 
 
-def test_repeated_late_and_reordered_parts_change_nothing(site: Orchestrator) -> None:
+def test_repeated_late_and_reordered_part_requests_change_nothing(site: Orchestrator) -> None:
     site.run("one")
     site.run("two", number=2)
     site.stop("one")
@@ -79,7 +79,7 @@ def test_repeated_late_and_reordered_parts_change_nothing(site: Orchestrator) ->
     assert rows() == before
 
 
-def test_a_part_that_skips_generations_leads_to_the_same_job(site: Orchestrator) -> None:
+def test_part_request_that_skips_generations_gives_the_same_job_state(site: Orchestrator) -> None:
     site.hold("one", "two")
     site.wish("run", "one", "two").message()  # it is lost
     site.wish("stop", "one").send()
@@ -109,7 +109,7 @@ def test_a_second_ensemble_node_joins_a_job_that_runs(site: Orchestrator) -> Non
     assert (site.job.status, runs(site.row("two", 2)), Job.objects.count()) == (states.RUNNING, True, 1)
 
 
-def test_a_refused_addition_leaves_the_job_as_it_was(site: Orchestrator) -> None:
+def test_refused_added_instance_leaves_the_job_unchanged(site: Orchestrator) -> None:
     site.run("one")
     site.bid(2, "two")
     Node.objects.update(draining_at=timezone.now())
@@ -119,7 +119,7 @@ def test_a_refused_addition_leaves_the_job_as_it_was(site: Orchestrator) -> None
     assert rows() == before
 
 
-def test_an_addition_that_is_not_started_in_time_ends_alone(site: Orchestrator) -> None:
+def test_added_instance_that_is_not_started_in_time_expires_alone(site: Orchestrator) -> None:
     site.run("one")
     site.hold("two", number=2)
     Job.objects.update(committed_until=timezone.now() - timedelta(seconds=1))
@@ -177,7 +177,7 @@ def test_instance_that_was_given_back_is_not_restarted_by_a_later_part(site: Orc
     assert (site.row("one").status, site.row("one").attempt) == ("terminated", 1)
 
 
-def test_a_part_that_starts_nothing_leaves_the_lease_as_it_is(site: Orchestrator) -> None:
+def test_part_request_that_starts_nothing_leaves_the_lease_unchanged(site: Orchestrator) -> None:
     """The orchestrator is back from a planned absence, for which it had given a long lease."""
     site.run("one", "two", leased=True)
     Job.objects.update(lease_s=600, confirmed_at=timezone.now() - timedelta(seconds=300))

@@ -111,7 +111,9 @@ def test_suggested_command_grants_all_allowances_that_a_mount_needs():
 
 
 @given(st.sampled_from(FORBIDDEN), st.sampled_from(sorted(ALLOWANCES)))
-def test_one_allowance_enables_nothing_else(case: tuple[str, Any, str], other: str) -> None:
+def test_one_allowance_does_not_enable_other_forbidden_options(
+    case: tuple[str, Any, str], other: str
+) -> None:
     name, value, allowance = case
     if other == allowance:
         return

@@ -172,7 +172,7 @@ def test_expiry_refusal_reports_both_timestamps(here):
     assert not reply.is_expired(time.time_ns())
 
 
-def test_a_message_too_far_ahead_is_refused_unless_its_behavior_allows_it(here):
+def test_message_expiring_too_far_ahead_is_refused_unless_its_behavior_allows_it(here):
     sender = Sender().trusted()
     hour = time.time_ns() + 3600 * NS
     document = problem(

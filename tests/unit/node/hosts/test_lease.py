@@ -42,7 +42,7 @@ def test_restarted_leader_retakes_its_own_lease_immediately():
 
 
 @given(st.lists(st.tuples(st.floats(0, 30), st.sampled_from(["renewal", "look", "miss"])), max_size=60))
-def test_nobody_takes_a_lease_while_its_holder_may_act(events):
+def test_no_candidate_takes_the_lease_while_its_holder_may_still_act(events):
     candidate, lease, now_s, until_s = LeaderCandidate("two"), HELD, 0.0, NUMBERS.lead_s
     for pause_s, event in events:
         now_s += pause_s

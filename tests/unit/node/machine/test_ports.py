@@ -114,7 +114,7 @@ def test_dynamic_ports_are_spread_over_the_whole_range() -> None:
 
 
 @given(st.text(min_size=1), st.integers(1, 60_000), st.integers(0, 5_000))
-def test_name_maps_to_the_same_port_while_it_is_free(name: str, low: int, more: int) -> None:
+def test_same_name_gets_the_same_dynamic_port_while_it_is_free(name: str, low: int, more: int) -> None:
     allowed = PortRange(low, low + more)
 
     def drawn(held: set[int], seed: int) -> int:
@@ -129,7 +129,7 @@ def test_name_maps_to_the_same_port_while_it_is_free(name: str, low: int, more: 
         assert drawn({first}, 3) != first
 
 
-def test_two_ports_of_one_name_differ() -> None:
+def test_two_dynamic_ports_for_one_name_differ() -> None:
     ports = choose_dynamic_ports(
         2, held=(), busy=nothing_busy, allowed=PortRange(8000, 8001), random=RANDOM, names=["a", "a"]
     )

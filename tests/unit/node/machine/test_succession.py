@@ -115,7 +115,9 @@ def test_successor_cannot_start_before_the_predecessor_releases_capacity(node: N
 
 
 @pytest.mark.parametrize("expires", [False, True])
-def test_the_predecessor_keeps_everything_if_its_successor_ends_first(node: Node, expires: bool) -> None:
+def test_predecessor_keeps_its_capacity_and_ports_if_the_successor_ends_first(
+    node: Node, expires: bool
+) -> None:
     run(node, "old", SMALL, static_ports=(20_000,))
     before = ledger.ledger(node)
     commit(node, "new", ALL, "old", static_ports=(20_000, 20_001))

@@ -91,7 +91,7 @@ def test_partitioned_halves_mark_each_other_gone_and_then_heal():
     assert net.agreed()
 
 
-def test_a_slow_observer_declares_nobody_dead():
+def test_slow_observer_marks_no_member_as_gone():
     net = Net(8, loss=0.05).joined()
     for _ in range(12):
         net.stalled["m5"] = net.now + 9.0

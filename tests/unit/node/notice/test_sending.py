@@ -125,7 +125,9 @@ def test_a_redirection_is_not_followed(people, hooks, secret):
     assert len(hooks.got) == 1 and "follows no redirection" in log(people)[0][2]
 
 
-def test_a_private_address_gets_nothing_unless_the_operator_allows_it(people, hooks, secret, monkeypatch):
+def test_delivery_to_a_private_address_is_refused_unless_the_operator_allows_it(
+    people, hooks, secret, monkeypatch
+):
     monkeypatch.delenv(ALLOWED_VARIABLE)
     ask(people, "bob", "channel/test", Name="ci")
     work()
@@ -221,7 +223,7 @@ def test_owner_of_waiting_work_is_notified_about_its_machine_without_being_opera
     assert len(hooks.got) == ask(people, "bob", "list")["Total"] == 1
 
 
-def test_a_former_operator_gets_and_sees_nothing_about_the_site(people, hooks, secret):
+def test_former_operator_neither_receives_nor_sees_site_notices(people, hooks, secret):
     assign_role(people.bob, "operator")
     notify_operators(Kind.NODE_LOST, key="n", title="lost")
     route_new_notices()

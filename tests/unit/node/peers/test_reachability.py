@@ -181,7 +181,7 @@ def test_one_way_connection_says_which_side_has_to_act(own_mode, has_endpoint, a
 
 
 @pytest.mark.parametrize("address", ["http://127.0.0.1:8765", "http://192.168.1.20:8765"])
-def test_invitation_that_other_sites_cannot_use_names_the_connection_first_and_then_tls(address):
+def test_warning_for_an_unusable_invitation_suggests_connect_before_tls(address):
     (warning,) = list_site_invitation_warnings([address])
     assert warning.index(CONNECT) < warning.index("DMS_TLS=self ./dms up --bind ADDRESS")
 

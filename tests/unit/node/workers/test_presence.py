@@ -44,7 +44,7 @@ def seen(node: Node, at: datetime) -> None:
     Node.objects.filter(pk=node.pk).update(last_seen_at=at)
 
 
-def test_a_vanished_worker_is_noticed_once_and_its_return_too(node: Node) -> None:
+def test_lost_worker_and_its_return_are_each_recorded_once(node: Node) -> None:
     now = timezone.now()
     assert mark_lost_nodes(now) == []
     assert [lost.pk for lost in mark_lost_nodes(now + LATE)] == [node.pk]

@@ -92,7 +92,7 @@ def test_worker_invitation_is_single_use_and_sealed_for_the_redeeming_key(host: 
 
 
 @pytest.mark.parametrize(("is_for_host", "note"), [(True, "the spare one"), (False, "host two")])
-def test_note_does_not_decide_who_gets_the_site_keys(
+def test_invitation_note_does_not_decide_whether_site_keys_are_sent(
     host: Call, monkeypatch: pytest.MonkeyPatch, is_for_host: bool, note: str
 ) -> None:
     monkeypatch.setattr(OUTSIDE, "host_kit", lambda: {"key": "the site's"})

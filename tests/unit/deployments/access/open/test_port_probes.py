@@ -70,7 +70,7 @@ def test_server_that_listens_while_loading_is_probed_again(probed):
     wait_for(lambda: service.closed >= 2, what="the end of both connections")
 
 
-def test_a_service_that_starts_after_the_probe_gave_up_gets_its_button(probed):
+def test_http_service_that_starts_after_the_probe_gave_up_is_still_detected(probed):
     _, ports = probed("port_closed", HTTP, probe_s=0.3)
     assert wait_for(ports, what="the button") == [8080]
 

@@ -327,7 +327,7 @@ def test_the_manifest_has_the_subnet_and_the_peer_of_each_address(nodes: Nodes, 
 
 
 @pytest.mark.parametrize("standbys", [0, 1])
-def test_a_name_follows_to_the_machine_that_takes_over_from_a_lost_one(
+def test_dns_name_moves_to_the_machine_that_replaces_a_lost_one(
     nodes: Nodes, machines: Machines, standbys: int
 ) -> None:
     tree = spread({"web": nodes[0].peer_id, "db": ""})

@@ -88,7 +88,7 @@ def test_a_machine_that_claims_every_address_leaves_enough_for_later_ones() -> N
     assert len(owners(plan)) <= 16 and segment.subnet[1] not in owners(plan)
 
 
-def test_a_subnet_that_a_machine_reports_is_not_taken_over_if_it_is_public() -> None:
+def test_public_subnet_reported_by_a_machine_is_not_adopted() -> None:
     held = {"segment": {"subnet": "8.8.8.0/22"}, "addresses": ["8.8.8.8"]}
     reports = {"A": Report(member="A", holdings=[held])}
     wish = DesiredNetwork(parties=[party("A", "a", begun=True), party("B", "b")], pool=POOL)

@@ -149,7 +149,7 @@ def test_a_proposal_costs_no_rent(lab):
     assert not Charge.objects.exists()
 
 
-def test_a_line_has_eight_decimals_and_a_total_is_rounded_half_up_once():
+def test_statement_line_has_eight_decimals_and_the_total_is_rounded_half_up_once():
     assert compute_charge_amount(Decimal(1), HOUR, 1) == Decimal("0.00027778")
     found = CostSum()
     found.add(0, [Money(Decimal("0.0025"), "EUR")] * 2 + [Money(Decimal("0.004"), "USD")])

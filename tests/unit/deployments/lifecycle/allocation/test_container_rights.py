@@ -97,7 +97,7 @@ def test_a_withdrawn_allowance_ends_at_the_next_start() -> None:
     assert "default_rights is withdrawn" in deployment.allocations.get().timeline_lines
 
 
-def test_a_deployment_of_an_earlier_release_stays_tight_until_its_next_version() -> None:
+def test_deployment_from_an_earlier_release_keeps_tight_rights_until_its_next_version() -> None:
     node = world.make_node()
     deployment = placed(node, world.make_owner())
     updating.played(deployment)

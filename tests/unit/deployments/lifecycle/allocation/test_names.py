@@ -50,7 +50,7 @@ def test_balancer_gets_the_shared_names_and_each_replica_keeps_its_own():
     assert build_instance_names(spec("web", {"network_mode": "host"}), "web") is None
 
 
-def test_a_successor_has_no_names_until_it_is_ready_or_alone():
+def test_successor_gets_dns_names_only_when_ready_or_the_only_instance():
     starting = member("new", current=False, ready=False)
     assert set(compute_name_layout([member("old"), starting]).named) == {"old"}
     assert set(compute_name_layout([member("old"), member("new", current=False)]).named) == {"old", "new"}

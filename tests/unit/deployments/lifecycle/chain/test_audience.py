@@ -44,7 +44,7 @@ def test_a_private_predecessor_is_not_named(scene, share, image, is_shared_first
     assert ("it cannot start" in read_stored_texts(second)) == (image == "failing")
 
 
-def test_a_predecessor_that_is_shared_too_is_named(scene, share):
+def test_predecessor_shared_with_the_same_readers_is_named_in_the_reason(scene, share):
     first = submit(scene, SECRET, make_job("failing"))
     second = submit(scene, "train", make_job(), {"Name": SECRET})
     share(first)

@@ -107,7 +107,7 @@ def test_setting_a_secret_to_its_current_value_changes_nothing(project: Project)
     assert not project.apply()
 
 
-def test_a_secret_that_was_set_after_an_unknown_value_counts_as_new(project: Project) -> None:
+def test_secret_set_after_an_unrecorded_value_counts_as_changed(project: Project) -> None:
     AllocationSecrets.objects.all().delete()
     assert project.replaced() == set()
     project.secret("DB_PASSWORD", "the second password")

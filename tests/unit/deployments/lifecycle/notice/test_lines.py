@@ -95,7 +95,7 @@ def test_unplaced_deployment_is_notified_as_failed(site: House) -> None:
         ("root", "/deployments/{}/", {}, False),
     ],
 )
-def test_only_the_owner_at_a_terminal_or_a_page_in_front_counts_as_watching(
+def test_only_the_owner_at_a_terminal_or_foreground_page_counts_as_watching(
     site: House, who: str, path: str, headers: dict[str, str], quiet: bool
 ) -> None:
     row = running(site, one())
@@ -142,7 +142,7 @@ def test_time_limit_stop_is_notified_even_after_an_earlier_stop_by_the_owner(
     assert told() == [f"{title}. Cause: it has run for 1 h, its max_runtime."]
 
 
-def test_a_crash_loop_is_one_notice_and_a_new_one_after_a_calm_hour(site: House) -> None:
+def test_crash_loop_notifies_once_and_again_after_an_hour_without_crashes(site: House) -> None:
     row = running(site, one("service", **ALWAYS))
     crashes(row, times=12)
     (notice,) = told()
@@ -227,7 +227,9 @@ def test_queued_deployment_is_notified_when_it_gets_placed(site: House, cancelle
 
 
 @pytest.mark.parametrize("drain", [{"Move": True}, {"NoticeSeconds": 600}])
-def test_all_tries_to_leave_a_drained_node_are_one_notice(site: House, drain: dict[str, Any]) -> None:
+def test_repeated_attempts_to_leave_a_drained_node_send_one_notice(
+    site: House, drain: dict[str, Any]
+) -> None:
     row = running(site, one("service"))
     invoke(identity=site.root, path="/dms/node/drain", payload=drain, source="web", node=site.node)
     site.node.refresh_from_db()

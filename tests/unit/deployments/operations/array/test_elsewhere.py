@@ -60,7 +60,9 @@ def test_remote_task_continues_after_this_site_was_down(array: Batch, there: Pro
     assert (array.task(0).state, array.task(0).tries) == ("running", 1)
 
 
-def test_a_task_runs_again_if_its_site_dies_with_the_results(array: Batch, there: Provider) -> None:
+def test_task_runs_again_if_its_site_is_lost_before_sending_the_results(
+    array: Batch, there: Provider
+) -> None:
     first = array.task(0).deployment
     array.coming.add(first.pk)
     completes(there, first)

@@ -84,7 +84,7 @@ def test_failed_version_rolls_back_and_names_the_failed_instance(scene: Scene) -
     assert Allocation.objects.get(pk=update["failed"]).version.number == 2
 
 
-def test_a_later_version_supersedes_and_cancel_goes_back_to_the_one_that_was_up(scene: Scene) -> None:
+def test_later_version_supersedes_an_update_and_cancel_returns_to_the_last_running_one(scene: Scene) -> None:
     scene.run(shop())
     scene.apply(shop(service("web:2")))
     assert (
@@ -100,7 +100,7 @@ def test_a_later_version_supersedes_and_cancel_goes_back_to_the_one_that_was_up(
     assert scene.refusal("update/cancel", ID=scene.key).code == "no_update"
 
 
-def test_a_plan_counts_what_a_paused_update_has_not_reached(scene: Scene) -> None:
+def test_plan_includes_allocations_that_a_paused_update_has_not_reached(scene: Scene) -> None:
     scene.run(shop(other=service(), third=service()))
     both = shop(service("web:2"), other=service("web:2"), third=service())
     scene.apply(both, Canary=1)

@@ -59,7 +59,7 @@ def test_the_largest_array_never_holds_up_a_heartbeat(scene, longest):
 
 
 @pytest.mark.long
-def test_a_deployment_with_the_most_copies_never_holds_up_a_heartbeat(scene, longest):
+def test_deployment_with_maximum_replicas_never_delays_a_heartbeat(scene, longest):
     tiny = {"cpu": {"cores": 0.01}, "ram": {"size": "4MiB"}, "disk": {"size": "1MiB"}}
     Onboarding.objects.update(cpu_centicores=100_000)
     tree = world.ensemble({f"s{n}": service() | {"resources": tiny, "replicas": 100} for n in range(10)})

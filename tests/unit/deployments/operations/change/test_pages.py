@@ -140,7 +140,7 @@ def test_a_failed_version_shows_why_until_a_later_one_comes(scene: Scene, pages:
     assert 'id="update"' not in pages.get()
 
 
-def test_a_button_for_an_earlier_update_leaves_the_newer_one_alone(scene: Scene, pages: Pages) -> None:
+def test_stale_button_of_an_earlier_update_does_not_affect_the_newer_one(scene: Scene, pages: Pages) -> None:
     scene.apply(shop(service("web:2")))
     scene.apply(shop(service("web:3")))
     pages.post("update/", 302, act="cancel", version=2)

@@ -32,7 +32,7 @@ def start_job(scene: Scene) -> Allocation:
     return job
 
 
-def test_job_that_ran_out_of_memory_starts_again_with_more(scene: Scene) -> None:
+def test_job_that_ran_out_of_memory_restarts_with_more_memory(scene: Scene) -> None:
     world.ended(start_job(scene), "oom_killed", 137)
     deployment_advance(scene.key)
     assert f"deployments resize {scene.key[:8]} --ram 512MiB" in scene.row.reasons[0]["hint"]
@@ -52,7 +52,7 @@ def test_new_disk_size_is_fixed_and_is_written_into_the_text(scene: Scene) -> No
     assert (resources.disk_bytes, resources.uses_free_disk) == (20 * GIB, False)
 
 
-def test_job_at_its_time_limit_names_the_command_that_gives_it_more(scene: Scene) -> None:
+def test_job_at_its_time_limit_suggests_the_command_to_extend_it(scene: Scene) -> None:
     start_job(scene)
     assert stop_overdue_deployments(scene.node, timezone.now() + timedelta(hours=13)) == 1
     scene.work()

@@ -218,7 +218,7 @@ def test_cancelled_move_leaves_running_instances_untouched(here: Node) -> None:
     assert Transfer.objects.get().state == TransferState.CANCELLED and state(row) == ("Running", "cancelled")
 
 
-def test_a_stop_after_the_target_has_run_keeps_its_copy(here: Node) -> None:
+def test_stopping_a_move_after_the_target_has_run_keeps_the_target_copy(here: Node) -> None:
     row, there = shop(here), another()
     move(row)
     caught_up(row)
@@ -350,7 +350,7 @@ def test_a_drain_moves_services_and_lets_tasks_finish(here: Node) -> None:
     assert places(row) == {"db": there, "web": there} and places(task) == {"job": here}
 
 
-def test_work_without_another_place_runs_until_its_notice_ends(here: Node) -> None:
+def test_work_that_cannot_move_runs_until_its_eviction_notice_ends(here: Node) -> None:
     row, now = shop(here), timezone.now()
     mark_node_draining(here, reason="", actor="", now=now, move=True, until=now + timedelta(minutes=5))
     sync_eviction_notices(Node.objects.get(pk=here.pk), now)

@@ -118,7 +118,7 @@ def test_ensemble_part_sent_to_another_site_has_no_hours() -> None:
     assert not extract_ensemble_part(world.parse_or_refuse(shop() | OFFICE)[0], ["here"]).timing.hours
 
 
-def test_service_outside_its_hours_has_not_ended(office):
+def test_service_outside_its_hours_is_not_treated_as_ended(office):
     office.at(FRIDAY_EVENING)
     assert not has_ended(office.scene.row)
     assert prune_old_deployments(FRIDAY_EVENING + timedelta(days=400)) == 0

@@ -92,7 +92,7 @@ def team_made(clock: Clock) -> None:
         scene.ask("/dms/team/member", scene.root, Team="lab/team", User=name, Role=role)
 
 
-def test_the_past_runs_of_a_schedule_follow_its_team(clock: Clock) -> None:
+def test_past_runs_of_a_schedule_are_shared_with_its_current_team(clock: Clock) -> None:
     scene = clock.scene
     team_made(clock)
     key = scene.ask("schedule/run", ID=clock.set()["Schedule"]["ID"])["EnsembleID"]
@@ -102,7 +102,7 @@ def test_the_past_runs_of_a_schedule_follow_its_team(clock: Clock) -> None:
     assert scene.refusal("status", scene.bob, ID=key).status == 404
 
 
-def test_a_run_with_a_limited_share_does_not_follow_its_schedule(clock: Clock) -> None:
+def test_run_with_a_limited_share_keeps_it_when_the_schedules_team_changes(clock: Clock) -> None:
     team_made(clock)
     key = clock.scene.ask("schedule/run", ID=clock.set(Team="lab/team")["Schedule"]["ID"])["EnsembleID"]
     Deployment.objects.filter(pk=key).update(team_level="see")
@@ -165,7 +165,7 @@ def test_an_agreed_price_holds_until_the_price_rises_or_the_limit_changes(clock:
     assert last(clock)[0] == "refused"
 
 
-def test_a_run_without_a_known_price_waits_for_one(clock: Clock) -> None:
+def test_run_waits_until_its_price_is_known(clock: Clock) -> None:
     clock.scene.run(world.ensemble({"big": service(cores=2)}))
     big = clock.scene.key
     clock.scene.ask("price/limit", Limit={"amount": "2", "currency": "EUR"})

@@ -50,7 +50,7 @@ def test_provider_is_informed_when_a_sleeping_deployment_without_containers_is_d
     assert due is not None and "Asleep" not in due.payload
 
 
-def test_giving_up_a_provider_names_the_work_that_sleeps_there(pair, there):
+def test_giving_up_a_provider_warns_about_work_sleeping_there(pair, there):
     put_to_sleep(pair, there)
     for command in ("block", "end"):
         assert "can no longer use" in decline(

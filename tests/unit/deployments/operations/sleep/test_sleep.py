@@ -121,7 +121,7 @@ def test_low_traffic_counts_as_activity_only_on_a_public_port():
     ]
 
 
-def test_an_activity_needs_two_recent_samples_of_one_attempt(site):
+def test_activity_is_computed_only_from_two_recent_samples_of_one_attempt(site):
     row, now = running(site), timezone.now()
     lab = row.allocations.get()
 

@@ -136,7 +136,7 @@ def test_unplaced_deployment_has_a_refusal_from_every_node(nodes: list[Node]) ->
     assert Bid.objects.filter(request__round=1, verdict=Bid.Verdict.REFUSED).count() == COUNT
 
 
-def test_all_nodes_are_asked_for_an_ensemble_node_whose_neighbours_have_their_places(nodes):
+def test_all_nodes_are_asked_when_the_other_ensemble_nodes_are_already_placed(nodes):
     tree = world.ensemble({name: world.allocation("service") for name in ("one", "two")})
     tree["nodes"] = {name: {"allocations": [name]} for name in ("one", "two")}
     ensemble = parse_ensemble(json.dumps(tree)).ensemble

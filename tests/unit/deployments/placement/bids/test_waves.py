@@ -238,7 +238,7 @@ def test_silent_sampled_site_is_listed_as_unanswered_and_a_bidder_is_not(request
 
 
 @pytest.mark.django_db
-def test_a_bid_for_what_is_pinned_to_another_or_excludes_the_bidder_does_not_count(
+def test_bid_for_a_node_pinned_elsewhere_or_excluding_the_bidder_is_ignored(
     request_row: BidRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     peer = site()

@@ -212,7 +212,7 @@ def test_plan_agrees_with_the_actual_deployment(
     assert Onboarding.objects.filter(node=node).exists()
 
 
-def test_the_actions_are_those_that_the_engine_then_applies(node, alice, monkeypatch) -> None:
+def test_planned_actions_match_those_the_engine_applies(node, alice, monkeypatch) -> None:
     tree = world.ensemble({"web": sized(1, depends_on=["db"]), "db": sized(1)}, metadata={"name": "shop"})
     old = world.submit(node, alice, tree)
     run_to_rest(old)
@@ -269,7 +269,7 @@ def test_a_version_that_does_not_fit_fails_or_waits_and_stops_nothing(node, alic
     assert verbs(ask(node, alice, larger, Replace=True, Queue=True))[1:] == ["wait in the queue"]
 
 
-def test_a_quota_ends_the_plan_before_any_bid(node, alice) -> None:
+def test_exceeded_quota_fails_the_plan_before_any_bid(node, alice) -> None:
     set_quota(alice, {"cpu_centicores": 10})
     (only,) = ask(node, alice, world.ensemble({"web": sized(1)}))["actions"]
     assert (only["action"], "quota of cores" in only["reason"]) == ("fail", True)

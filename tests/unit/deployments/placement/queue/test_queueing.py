@@ -149,7 +149,7 @@ def _sum(parts: list[Resources]) -> tuple[int, int, int]:
     return total.cpu_centicores, total.ram_bytes, total.disk_bytes
 
 
-def test_small_jobs_pass_a_large_one_without_delaying_it() -> None:
+def test_small_jobs_overtake_a_large_one_without_delaying_it() -> None:
     """A day of a busy machine: the queue loses no time to the job that needs all of it."""
     jobs = [
         Job(0, Resources(6, 1, 1), 50, 50),

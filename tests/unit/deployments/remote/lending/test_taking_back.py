@@ -117,7 +117,7 @@ def test_pause_ends_by_itself(node, site):
         assert list_pauses(timezone.now()) == [] and site.job.status == "Running"
 
 
-def test_pause_of_another_machine_evicts_nobody_here(node, site):
+def test_pause_of_another_machine_evicts_no_guest_on_this_one(node, site):
     site.run("two")
     second = Node.objects.create(name="second", peer_id="second", identity=world.make_owner("second"))
     pause_lending(node.identity, timezone.now(), node=second, evicts=True)

@@ -172,7 +172,7 @@ def test_scalars_follow_yaml_1_2():
     ]  # fmt: skip
 
 
-def test_merge_keys_give_way_to_the_maps_own_keys():
+def test_own_keys_of_a_map_override_merge_keys():
     found = tree_to_json(tree("b: &b {x: 1, y: 2}\nc: &c {y: 3, z: 4}\nd: {<<: [*b, *c], x: 9}"))
     assert found["d"] == {"x": 9, "y": 2, "z": 4}
 

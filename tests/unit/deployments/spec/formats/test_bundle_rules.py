@@ -76,7 +76,7 @@ def test_no_link_leaves_the_folder(path: bytes, steps: list[bytes]) -> None:
         assert (inside + b"/").startswith(b"/top/")
 
 
-def test_a_link_cannot_leave_through_another_one() -> None:
+def test_symlink_cannot_escape_the_folder_through_another_symlink() -> None:
     # `short` leads two folders up, so what seems to be `a/b/x` would be outside.
     assert describe_link_escape(b"short/../../x", 3)
     assert not describe_link_escape(b"../../a/b", 2)

@@ -234,7 +234,7 @@ def count_parses(action: Callable[[], object]) -> int:
     return scan_template_variables.cache_info().misses
 
 
-def test_lists_parse_a_file_of_the_home_once_and_only_when_they_show_it() -> None:
+def test_site_template_file_is_parsed_once_and_only_when_it_is_listed() -> None:
     folder, ada = settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER), person()
     for number in range(60):
         (folder / f"own{number}.yaml").write_text(f"# category: lab\nservices:\n  a: {{image: a{number}}}\n")
@@ -266,7 +266,7 @@ def test_the_gallery_works_with_an_unwritable_or_corrupt_index(damage) -> None:
     assert "Needs an allowance" in person().get(GALLERY, {"q": "own0"}).text
 
 
-def test_the_gallery_merges_groups_and_programs_still_filter_by_the_declared_one(add) -> None:
+def test_gallery_merges_groups_while_the_api_filters_by_the_declared_group(add) -> None:
     groups = ("Mail", "email", "messaging", "knitting")
     add({f"templates/compose/{group}.yaml": NOTES.replace("Writing", group) for group in groups})
     ada = person()

@@ -159,7 +159,7 @@ def test_password_in_a_command_without_entrypoint_requires_a_program_name(entryp
     assert ("the first word of `command` must be a program" in note) == (not entrypoint)
 
 
-def test_the_ports_of_a_catalogue_stay_closed_until_somebody_opens_them() -> None:
+def test_ports_of_a_catalogue_template_stay_closed_unless_opened() -> None:
     text = compose(web={"ports": ["20022:22"]})
     assert not ensemble_of(text).nodes["node1"].ports
     assert len(ensemble_of(text, ports="open").nodes["node1"].ports) == 1

@@ -34,7 +34,7 @@ def test_a_template_is_valid_with_its_defaults_and_is_read_back(name: str) -> No
     assert extract_template_values(one, text) == complete(one)
 
 
-def test_all_files_are_templates() -> None:
+def test_every_file_in_the_built_in_folder_loads_as_a_template() -> None:
     assert {path.name.partition(".")[0] for path in BUILT_IN_FOLDER.iterdir()} == set(ALL)
 
 

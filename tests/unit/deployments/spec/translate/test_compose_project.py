@@ -63,7 +63,7 @@ def test_a_dotenv_that_cannot_be_read_names_its_line(text: str, line: int, said:
     assert fault.value.line == line
 
 
-def test_a_raw_file_is_taken_as_it_is() -> None:
+def test_raw_env_file_is_read_without_quoting_or_interpolation() -> None:
     text = "# c\nA='x $Y' # z\r\n  B=\nX\nU\n"
     assert read_raw_env_file(text, {"X": "1"}) == {"A": "'x $Y' # z", "B": "", "X": "1"}
 
@@ -202,7 +202,7 @@ services:
     assert not done.ensemble.nodes["node1"].ports  # type: ignore[union-attr]
 
 
-def test_two_forms_that_cannot_be_merged_are_refused() -> None:
+def test_incompatible_forms_of_a_field_in_two_files_are_refused() -> None:
     done = read(BASE, more=[("over.yml", "services:\n  web:\n    ports: {a: b}\n")])
     assert [(error.file, error.line, error.path) for error in done.errors] == [
         ("over.yml", 3, "services.web.ports")
@@ -312,7 +312,7 @@ def test_project_name_is_available_as_a_variable(head: str, environ: dict[str, s
     assert not done.not_carried
 
 
-def test_a_reset_counts_for_earlier_files_and_for_the_extended_service() -> None:
+def test_reset_tag_applies_to_earlier_files_and_the_extended_service() -> None:
     over = "services: {db: {image: b, user: x}, web: {extends: db, user: !reset null, dns: !reset []}}"
     assert {"user", "dns"}.isdisjoint(params(read(BASE, more=[("over.yml", over)])))
 

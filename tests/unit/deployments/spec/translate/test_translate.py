@@ -74,7 +74,7 @@ def nodes(done: Translation) -> dict[str, tuple[str, ...]]:
     return {name: node.allocations for name, node in done.ensemble.nodes.items()}
 
 
-def test_a_project_is_one_node_even_if_no_service_names_another() -> None:
+def test_project_is_one_node_even_if_its_services_are_unrelated() -> None:
     done = of("services: {proxy: {image: a}, app: {image: b, scale: 2}}")
     assert nodes(done) == {"node1": ("proxy", "app-1", "app-2")}
 

@@ -124,7 +124,7 @@ def test_each_run_of_a_schedule_takes_the_newest_version_until_the_withdrawal(cl
     assert "withdrawn" in str(clock.shown("reader")["Runs"][0])
 
 
-def test_a_colleague_adds_no_dataset_that_only_the_owner_may_mount(scene):
+def test_collaborator_cannot_add_a_dataset_that_only_the_owner_may_mount(scene):
     publish(scene, "first")
     private = publish(scene, "salaries", "private")
     scene.run(reader())

@@ -445,7 +445,7 @@ def test_update_that_adds_a_volume_waits_for_the_restore_beyond_its_deadline(lab
     assert names_on(lab.first) == ["data-lost"]
 
 
-def test_a_machine_that_is_given_up_does_not_count_as_back(lab: Lab) -> None:
+def test_given_up_machine_is_not_treated_as_returned(lab: Lab) -> None:
     row = lab.lost("data")
     mark_node_offline(lab.first, timezone.now())
     Onboarding.objects.filter(node=lab.first).delete()
@@ -457,7 +457,7 @@ def give_up(lab: Lab) -> None:
     end(lab.host, ensure_user_identity(create_user("root", admin=True)), Node=lab.first.name, Force=True)
 
 
-def test_a_service_comes_back_when_its_machine_is_given_up(lab: Lab) -> None:
+def test_service_is_restored_elsewhere_when_its_machine_is_given_up(lab: Lab) -> None:
     lab.volume("data")
     row = lab.deploy(database("data"))
     mark_node_offline(lab.first, timezone.now())

@@ -70,7 +70,7 @@ def app(place: Place) -> App:
     return deploy_app(place, using(NAME))
 
 
-def test_each_show_is_audited_and_only_its_response_has_the_value(app: App, caplog) -> None:
+def test_each_reveal_is_audited_and_only_its_response_has_the_value(app: App, caplog) -> None:
     caplog.set_level(logging.DEBUG)
     value = app.start()
     for _ in range(2):

@@ -263,7 +263,7 @@ def test_provider_lists_a_copy_only_when_complete_and_ignores_late_requests(
     refused("volume_exists", place, messages.RECEIVE, site, **asked | {"Key": "1" * 32})
 
 
-def test_an_operator_copies_the_volume_of_another_person_but_replaces_none(place: Place) -> None:
+def test_operator_can_copy_another_persons_volume_but_not_replace_one(place: Place) -> None:
     place.volume("data")
     operator = ensure_user_identity(create_user("opa", role="operator"))
     refused("not_authorized", place, "copy", operator, Name="data", As="spare", Replace=True)

@@ -146,9 +146,7 @@ def test_team_access_to_a_volume_depends_on_share_role_and_mount(
 
 
 @pytest.mark.parametrize("end", [{"team": None}, {"delete_wanted": True}])
-def test_the_right_to_a_volume_ends_with_the_share_or_the_deployment(
-    place: Place, end: dict[str, Any]
-) -> None:
+def test_volume_access_ends_with_the_share_or_the_deployment(place: Place, end: dict[str, Any]) -> None:
     Deployment.objects.filter(pk=shared_volume(place, Level.MANAGE).pk).update(**end)
     assert place.names(place.bob) == []
     assert allowed(place) == []
