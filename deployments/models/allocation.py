@@ -18,6 +18,7 @@ from deployments.rules.ports import PortBinding
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
 from deployments.spec.ensemble.model import AllocationSpec
 from deployments.spec.ensemble.workload.model import Workload
+from node.machine.rules.executors import ExecutorAbilities, get_abilities
 from node.machine.rules.instances import to_instance_id, to_public_allocation_id
 from node.machine.rules.resources import Resources
 from node.models import Node
@@ -349,6 +350,11 @@ class Allocation(Recorded):
     def replaced_instance_id(self) -> str | None:
         """The `instance_id` of the instance that this one replaced."""
         return self.replaces_id and to_instance_id(self.replaces_id)
+
+    @property
+    def abilities(self) -> ExecutorAbilities:
+        """The abilities of its executor."""
+        return get_abilities(self.executor)
 
     @property
     def parsed_spec(self) -> AllocationSpec:

@@ -132,7 +132,7 @@ class DeploymentPage:
     @property
     def with_files(self) -> list[Allocation]:
         """The instances whose files a page can show: containers that run, and those with results on this site."""
-        running = {a.pk for a in self.reachable if a.executor != "vm"}
+        running = {a.pk for a in self.reachable if a.abilities.reaches_inside}
         return [
             a
             for a in self.allocations

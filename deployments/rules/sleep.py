@@ -90,6 +90,6 @@ def apply_sleep_defaults(ensemble: Ensemble, *, default_s: float, max_s: float) 
     kept = {
         spec.name: replace(spec, workload=replace(spec.workload, keep_container=True))
         for spec in services
-        if spec.executor == "docker" and spec.workload.keep_container is None
+        if spec.abilities.keeps_stopped_executions and spec.workload.keep_container is None
     }
     return replace(ensemble, allocations={**ensemble.allocations, **kept}), notices

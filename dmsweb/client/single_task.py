@@ -31,6 +31,7 @@ from dmsweb.client.files.ignore import make_ignore_file_reader, warn_about_ignor
 from dmsweb.client.files.upload import upload_or_fetch_folder
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.session import SiteSession
+from node.machine.rules.executors import get_abilities
 
 ALLOCATION: Final = "main"
 NODE: Final = "here"
@@ -150,7 +151,11 @@ class SingleTask:
         """Return the working directory. A relative one is inside the uploaded folder."""
         if self.workdir.startswith("~"):
             raise ShorthandError(f"--workdir {self.workdir}: ~ is not expanded; write an absolute path")
-        if not self.workdir or self.workdir.startswith("/") or self.executor != "docker":
+        if (
+            not self.workdir
+            or self.workdir.startswith("/")
+            or not get_abilities(self.executor).receives_files
+        ):
             return self.workdir
         if not self.has_upload:
             raise ShorthandError(f"--workdir {self.workdir}: write an absolute path, or upload a folder")

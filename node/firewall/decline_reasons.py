@@ -9,11 +9,10 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from node.firewall.selectors import get_firewall_status, resolve_owner_egress
+from node.machine.rules.executors import get_abilities
 from node.models import Node
 
 CHECK: Final = "firewall"
-# A sandboxed process has no network at all.
-WITH_NETWORK: Final = ("docker", "vm")
 
 
 def list_firewall_decline_reasons(
@@ -28,7 +27,7 @@ def list_firewall_decline_reasons(
     paths = [
         path
         for name, path in executors
-        if name in WITH_NETWORK and node.executors.get(name, {}).get("available")
+        if get_abilities(name).is_behind_firewall and node.executors.get(name, {}).get("available")
     ]
     if not status.absent or not paths:
         return []

@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import iter_raw_log_text
-from deployments.access.worker_interfaces import ExecCommand
+from deployments.access.logs.text import LogPiece, iter_raw_log_text
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.lifecycle.allocation.rules.names import NameLayout
 from deployments.spec.ensemble.workload.hooks import LifecycleHook
 from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
 from workers.executors import commands
-from workers.executors.base import Cause, Executor, ExecutorError, ExternalContainer, NetworkMembership
+from workers.executors.base import (
+    Cause,
+    ExecutionStats,
+    Executor,
+    ExecutorError,
+    ExternalContainer,
+    NetworkMembership,
+)
 from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
 
 if TYPE_CHECKING:
@@ -23,6 +30,30 @@ if TYPE_CHECKING:
 
 class BaseExecutor(Executor):
     """Implements the calls of the port that most executors answer in the same way."""
+
+    def prepare(self, request: ExecutionRequest) -> None:
+        """Do nothing, because a start needs nothing."""
+
+    def read_stats(self, execution_ids: Iterable[str]) -> dict[str, ExecutionStats]:
+        """Return nothing, because the executions are not measured."""
+        return {}
+
+    def measure_disk_usage(self, execution_id: str) -> int:
+        """Return 0, because the executions have no disk of their own."""
+        return 0
+
+    def read_log_pieces(
+        self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
+    ) -> Iterator[list[LogPiece]]:
+        """Yield nothing, because the executions have no log."""
+        return iter(())
+
+    def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
+        """Raise ExecutorError, because no command runs inside the executions."""
+        raise ExecutorError(Cause.START_FAILED, f"the executor {self.name} has no terminals")
+
+    def kill_terminal(self, execution_id: str, handle: str) -> None:
+        """Do nothing, because there are no terminals."""
 
     def rescue_volumes(
         self, execution_id: str, unnamed: UnnamedVolumeFactory, alive: Callable[[], None]

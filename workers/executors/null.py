@@ -9,13 +9,11 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import LogPiece
 from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.spec.ensemble.model import AllocationType
 from workers.executors.base import (
@@ -59,9 +57,6 @@ class NullExecutor(BaseExecutor):
         draft = self._path(execution_id).with_suffix(f".{threading.get_ident()}.new")
         draft.write_text(json.dumps(body))
         draft.replace(self._path(execution_id))
-
-    def prepare(self, request: ExecutionRequest) -> None:
-        """Do nothing, because a start needs nothing."""
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Write the execution's file, unless it exists."""
@@ -117,14 +112,6 @@ class NullExecutor(BaseExecutor):
     def remove(self, execution_id: str) -> None:
         self._path(execution_id).unlink(missing_ok=True)
 
-    def read_log_pieces(
-        self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
-    ) -> Iterator[list[LogPiece]]:
-        return iter(())
-
-    def measure_disk_usage(self, execution_id: str) -> int:
-        return 0
-
     def read_stats(self, execution_ids: Iterable[str]) -> dict[str, ExecutionStats]:
         """Return zeros for each execution that counts as running."""
         now = time.monotonic_ns()
@@ -133,9 +120,6 @@ class NullExecutor(BaseExecutor):
 
     def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         raise ExecutorError(Cause.START_FAILED, "the executor null runs nothing")
-
-    def kill_terminal(self, execution_id: str, handle: str) -> None:
-        """Do nothing, because there are no terminals."""
 
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
         """Write down that the execution has ended, and why."""

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from django.conf import settings
 
 from node.logger.rules.spans import trace_methods
+from node.machine.rules.executors import get_abilities, load_installed_executors
 from workers.executors.base import Availability, Executor
 
 logger = logging.getLogger(__name__)
@@ -63,6 +64,17 @@ if os.environ.get("DMS_NULL_EXECUTOR") == "1":  # only for tests and measurement
     EXECUTOR_FACTORIES["null"] = _build_null_executor
 
 
+def _build_executors(node_did: str) -> dict[str, Executor]:
+    executors = {name: make(node_did) for name, make in EXECUTOR_FACTORIES.items()}
+    for name, executor_class in load_installed_executors().items():
+        try:
+            executors[name] = executor_class(node_did, settings.DMS_HOME.root)
+        except Exception:
+            # The fault of another package must not stop the work of the other executors.
+            logger.exception("creating the executor %s", name)
+    return executors
+
+
 def get_executors(node_did: str) -> dict[str, Executor]:
     """Return the node's executors by name, whether they can be used now or not.
 
@@ -72,15 +84,15 @@ def get_executors(node_did: str) -> dict[str, Executor]:
     with _lock:
         if key not in _executors_by_process:
             _executors_by_process[key] = {
-                name: trace_methods(make(node_did), f"executor.{name}", *TRACED)
-                for name, make in EXECUTOR_FACTORIES.items()
+                name: trace_methods(executor, f"executor.{name}", *TRACED)
+                for name, executor in _build_executors(node_did).items()
             }
         return _executors_by_process[key]
 
 
 def resolve_container_name(executor: str, node_did: str, execution_id: str) -> str:
     """Return the name of an execution on the executor's engine, or the execution's id without an engine."""
-    if executor not in ("docker", "vm"):
+    if not get_abilities(executor).runs_on_engine:
         return execution_id
     from workers.executors.docker.rules.container import format_container_name
 

@@ -21,7 +21,7 @@ def run_pre_stop_hooks(job: InstanceWork, executor: Runtime, grace_s: float) -> 
     """
     allocation = job.allocation
     spec = allocation.parsed_spec
-    hooks = spec.workload.hooks_before_stop if spec.executor == "docker" else []
+    hooks = spec.workload.hooks_before_stop if spec.abilities.runs_hooks else []
     if not hooks or allocation.status != Allocation.Status.RUNNING:
         return
     within_s = max(grace_s, PRE_STOP_MIN_S)

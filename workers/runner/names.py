@@ -15,7 +15,6 @@ from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.services.names import (
-    EXECUTORS_WITH_NAMES,
     find_layout_executor,
     has_running_substitute,
     load_name_layout,
@@ -70,7 +69,7 @@ def try_sync_names(deployment_id: str) -> None:
 def sync_instance_names(allocation: Allocation) -> None:
     """Sync DNS names after an instance has started or ended, if that can have changed them."""
     deployment = allocation.deployment
-    if allocation.executor not in EXECUTORS_WITH_NAMES:
+    if not allocation.abilities.joins_networks:
         return
     with _log_and_retry_later(deployment.pk):
         if deployment.running_at is not None or allocation.ports or allocation.parsed_spec.is_load_balanced:

@@ -22,7 +22,6 @@ from deployments.spec.ensemble.model import NO_EGRESS, AllocationSpec
 from deployments.storage.image.retention import record_instance_image, resolve_pinned_image
 from node.allowance.rules import DEFAULT_RIGHTS
 from node.allowance.services import build_allowance_hint, load_allowance_names
-from node.firewall.decline_reasons import WITH_NETWORK
 from node.firewall.rules.egress import Egress, Reach
 from workers.executors.base import Cause, Executor, ExecutorError
 from workers.executors.order import ExecutionRequest, WorkOrder
@@ -162,7 +161,7 @@ def _find_joined_deployment(allocation: Allocation, spec: AllocationSpec) -> Dep
 
 def _resolve_egress(allocation: Allocation, joined: Deployment | None) -> Egress:
     """Return the firewall of the network in which the allocation runs."""
-    if allocation.executor not in WITH_NETWORK:
+    if not allocation.abilities.is_behind_firewall:
         return Egress()
     egress = compute_deployment_egress(joined or allocation.deployment, allocation.node)
     requested = load_version_ensemble(allocation.version_id).egress

@@ -41,7 +41,7 @@ def mark_command(command: ExecCommand, login: SshLogin) -> ExecCommand:
     ssh = command.ssh
     assert ssh is not None
     # Virtual machines refuse ssh, which a provider of release 0.4 recognizes only without variables.
-    variables = {} if login.allocation.executor == "vm" else {**ssh.variables, login.marker: "1"}
+    variables = {**ssh.variables, login.marker: "1"} if login.allocation.abilities.reaches_inside else {}
     return replace(command, argv=replace(ssh, variables=variables).argv)
 
 

@@ -57,7 +57,7 @@ def has_mutable_tag(spec: AllocationSpec) -> bool:
     """Say whether a registry may have another image for an allocation as its author wrote it."""
     workload = spec.workload
     moves = bool(workload.build or not _is_fixed(workload.image))
-    return spec.executor == "docker" and workload.pull_policy != NEVER and moves
+    return spec.abilities.uses_container_images and workload.pull_policy != NEVER and moves
 
 
 def _is_fixed(image: str) -> bool:
@@ -69,7 +69,7 @@ def was_image_rebuilt(spec: AllocationSpec, instances: Sequence[Allocation]) -> 
 
     An image that the site has pulled for other work does not count.
     """
-    if spec.executor != "docker" or spec.workload.build or _is_fixed(spec.workload.image):
+    if not spec.abilities.uses_container_images or spec.workload.build or _is_fixed(spec.workload.image):
         return False
     ran = {
         PinnedImage.parse(row.image).image_id for row in instances if row.image and is_local_node(row.node_id)

@@ -48,7 +48,7 @@ MAY_BE_TIGHT: Final = Problem(
 
 def is_affected_by_restrictions(spec: AllocationSpec) -> bool:
     """Say whether the two sets differ for an allocation."""
-    return spec.executor == "docker" and not spec.workload.privileged
+    return spec.abilities.has_container_options and not spec.workload.privileged
 
 
 def build_restriction_warning(machine: str, remedy: AllowanceHint) -> Problem:

@@ -39,7 +39,7 @@ def get_one_off_service(ensemble: Ensemble, name: str) -> AllocationSpec:
             dict.fromkeys(allocation.service for allocation in ensemble.allocations.values())
         )
         raise refusal
-    if spec.executor != "docker" or spec.network_owner:
+    if not spec.abilities.shares_network or spec.network_owner:
         reason = f"has the network of {spec.network_owner}" if spec.network_owner else "is no container"
         hint = f"{DMS} exec runs a command inside of it"
         raise Refusal("no_one_off", f"{name} {reason}, so nothing can run beside it", status=409, hint=hint)

@@ -138,7 +138,7 @@ def _submit(schedule: Schedule, run: ScheduleRun, work: checks.RunSubmission, no
 def _inject_due_time(submitted: SubmittedFile, due_at: datetime) -> SubmittedFile:
     ensemble, values = submitted.parsed.require_ensemble(), {rules.DUE_AT: f"{due_at:%Y-%m-%dT%H:%M:%SZ}"}
     specs = {
-        name: add_default_environment(spec, values) if spec.executor in ("docker", "process") else spec
+        name: add_default_environment(spec, values) if spec.abilities.passes_environment else spec
         for name, spec in ensemble.allocations.items()
     }
     return replace(submitted, parsed=replace(submitted.parsed, ensemble=replace(ensemble, allocations=specs)))

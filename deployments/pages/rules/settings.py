@@ -23,6 +23,7 @@ from deployments.spec.ensemble.text.shorthand import (
     parse_port_shorthand,
     parse_volume_shorthand,
 )
+from node.machine.rules.executors import get_abilities
 from node.machine.rules.quantities import format_byte_size
 
 SERVICES_MAX: Final = 50
@@ -66,7 +67,7 @@ def read_service_settings(text: str) -> list[ServiceSettings]:
             size = replicas[0].resources
             values["cores"] = f"{size.cpu_centicores / 100:g}"
             values |= {"ram": format_byte_size(size.ram_bytes), "disk": format_byte_size(size.disk_bytes)}
-        runs_a_command = first.get("executor") in ("docker", "containerd", "process")
+        runs_a_command = get_abilities(first.get("executor", "")).runs_command
         fixed = {
             "image": "build" in params or "image" not in params,
             # A browser drops the line breaks of a field with one line.

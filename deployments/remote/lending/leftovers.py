@@ -13,7 +13,7 @@ from deployments.operations.cleanup.removal import PURGE_TASK, delete_ended_depl
 from deployments.remote.lending.messages import Leftovers
 from deployments.rules import states
 from deployments.spec.formats.bundle import MANAGED_VOLUMES
-from deployments.storage.image.selectors import list_instance_images
+from deployments.storage.image.selectors import list_container_image_executors, list_instance_images
 from deployments.storage.volume.removal import DISK_CLEANUP_TASK
 from node.hosts.selectors import get_leader_node
 from node.image.rules import resolve_image_ids
@@ -111,7 +111,7 @@ def _list_images(site: Identity) -> QuerySet[Image]:
 def _find_other_user(image: Image) -> int | None:
     """Return the id of somebody else who has a deployment with this image on its node."""
     instances = Allocation.objects.filter(
-        node=image.node_id, executor="docker", deployment__delete_wanted=False
+        node=image.node_id, executor__in=list_container_image_executors(), deployment__delete_wanted=False
     ).exclude(owner=image.owner_id)
     for owner_id in instances.order_by("owner").values_list("owner", flat=True).distinct():
         used_names = list_instance_images(instances.filter(owner=owner_id))

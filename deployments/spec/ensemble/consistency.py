@@ -136,7 +136,7 @@ def _check_ports(
                 f"allocation {port.allocation} is not on node {name}",
                 "list the port on the allocation's own node",
             )
-        elif spec is not None and spec.executor == "process":
+        elif spec is not None and not spec.abilities.has_ports:
             report.error(
                 path,
                 mark,
@@ -209,7 +209,7 @@ def _check_network_modes(ensemble: Ensemble, report: ProblemReport, locator: Sou
                 "leave one of them out",
             )
         other = ensemble.allocations.get(spec.network_owner)
-        if other is not None and (other.executor != "docker" or other.network_owner):
+        if other is not None and (not other.abilities.shares_network or other.network_owner):
             what = f"has the network of {other.network_owner}" if other.network_owner else "is no container"
             report.error(
                 join_field_path(
@@ -233,7 +233,7 @@ def _check_named_networks(ensemble: Ensemble, report: ProblemReport, locator: So
             )
             report.error(path, locator.locate("allocations", name, "execution", IN_NETWORKS), message, hint)
 
-        if spec.executor not in ("docker", "vm") or spec.workload.network_mode:
+        if not spec.abilities.joins_networks or spec.workload.network_mode:
             continue
         for attachment in spec.workload.attachments:
             network = attachment.network
@@ -272,7 +272,7 @@ def _check_virtual_machines(ensemble: Ensemble, report: ProblemReport, locator: 
     """Report what a virtual machine cannot have, and an http check of a port that nobody reaches."""
     published = {(port.allocation, port.private) for node in ensemble.nodes.values() for port in node.ports}
     for name, spec in ensemble.allocations.items():
-        if spec.executor != "vm":
+        if not spec.abilities.boots_guest:
             continue
 
         def error(field: str, message: str, hint: str, name: str = name) -> None:

@@ -49,7 +49,6 @@ from deployments.spec.ensemble.fields.root_fields import ContractSpec, EdgeSpec,
 from deployments.spec.ensemble.fields.updates import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from deployments.spec.ensemble.fields.volumes import VolumeSpec
 from deployments.spec.ensemble.names import LABEL, NODE_NAME
-from deployments.spec.ensemble.workload.model import EXECUTORS
 
 __all__ = [
     "AllocationSpec",
@@ -61,7 +60,6 @@ __all__ = [
     "ContractSpec",
     "EGRESS",
     "END",
-    "EXECUTORS",
     "EXTERNAL_VOLUMES",
     "NETWORK_VOLUMES",
     "EdgeSpec",
@@ -238,7 +236,7 @@ class Ensemble(Spec):
         services = [spec for spec in self.allocations.values() if spec.type == AllocationType.SERVICE]
         if not services or self.timing.schedule:
             return "only services sleep, and no tasks or runs of a schedule"
-        losing = (spec for spec in services if spec.executor in ("process", "vm"))
+        losing = (spec for spec in services if spec.abilities.loses_files_on_stop)
         return next(
             (f"only containers keep their files in sleep, and {spec.name} is none" for spec in losing), ""
         )

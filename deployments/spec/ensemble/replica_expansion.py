@@ -161,7 +161,9 @@ def build_replica_spec(spec: AllocationSpec, name: str) -> AllocationSpec:
         dns_name = service if dns_name == spec.name else strip_replica_number(dns_name)
         aliases = aliases[1:] if aliases[:1] == (dns_name,) else aliases
     if name != service and (number := _NUMBER.search(name)):
-        aliases = (dns_name, *aliases) if spec.executor == "docker" and spec.in_ensemble_network else aliases
+        aliases = (
+            (dns_name, *aliases) if spec.abilities.hands_over_names and spec.in_ensemble_network else aliases
+        )
         dns_name = name if dns_name == service else format_replica_name(dns_name, int(number[1]))
     workload = replace(spec.workload, network_aliases=aliases)
     return replace(

@@ -68,7 +68,7 @@ def require_running_attempt(allocation_id: str, attempt: int) -> None:
 def require_snapshot_access(allocation: Allocation, attempt: int) -> None:
     """Raise Refusal if the site of a guest may not copy the results of this attempt now."""
     require_running_attempt(allocation.pk, attempt)
-    if not allocation.parsed_spec.results or allocation.executor != "docker":
+    if not allocation.parsed_spec.results or not allocation.abilities.copies_running_results:
         raise Refusal("no_results", f"{allocation} is no container with results", status=409)
     now = timezone.now()
     for pause in list_pauses_for_owner(allocation.owner, now):

@@ -21,7 +21,7 @@ from deployments.services.timeline import record_node_notice
 from deployments.spec.ensemble.document import deserialize_ensemble
 from deployments.spec.ensemble.workload.build import BUILD
 from deployments.storage.image.rules import ALWAYS, PinnedImage, list_digest_references
-from deployments.storage.image.selectors import list_instance_images
+from deployments.storage.image.selectors import list_container_image_executors, list_instance_images
 from node.models import Node
 
 IMAGE_NAME_LOOKUP = "spec__execution__params__image"
@@ -34,7 +34,7 @@ def resolve_pinned_image(instance: Allocation) -> PinnedImage:
     """
     spec, deployment = instance.parsed_spec, instance.deployment
     workload = spec.workload
-    if deployment.attempt <= 1 or spec.executor != "docker" or workload.build:
+    if deployment.attempt <= 1 or not spec.abilities.uses_container_images or workload.build:
         return PinnedImage()
     if workload.pull_policy == ALWAYS and deployment.versions.count() < 2:
         return PinnedImage()  # there is nothing to go back to
@@ -74,7 +74,9 @@ def backfill_instance_images(
 
     `images_by_execution` has id and digests by execution.
     """
-    rows = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING, executor="docker", image="")
+    rows = Allocation.objects.filter(
+        node=node, status=Allocation.Status.RUNNING, executor__in=list_container_image_executors(), image=""
+    )
     pulled = rows.exclude(spec__execution__params__has_key=BUILD)
     for key, execution_id, name in pulled.values_list("pk", "execution_id", IMAGE_NAME_LOOKUP):
         if execution_id in images_by_execution:
@@ -86,7 +88,9 @@ def backfill_instance_images(
 
 def list_rollback_images(node: Node) -> set[str]:
     """Return the images that the last versions of deployments have had on a node."""
-    rows = Allocation.objects.filter(node=node, executor="docker", desired=Desired.RETIRE)
+    rows = Allocation.objects.filter(
+        node=node, executor__in=list_container_image_executors(), desired=Desired.RETIRE
+    )
     deployments = list_startable_deployments().filter(pk__in=rows.values("deployment"))
     versions = list_retained_versions(deployments) | list_versions_in_use(deployments)
     kept = {
@@ -109,13 +113,13 @@ def list_scheduled_images(node: Node) -> set[str]:
     """Return the images that schedules name, and those that their last runs and paused services had on a node."""
     documents = Schedule.objects.exclude(ensemble={}).values_list("ensemble", flat=True)
     specs = (spec for document in documents for spec in deserialize_ensemble(document).allocations.values())
-    named = {spec.workload.image for spec in specs if spec.executor == "docker"}
+    named = {spec.workload.image for spec in specs if spec.abilities.uses_container_images}
     last = ScheduleRun.objects.exclude(deployment=None).order_by().values("schedule").annotate(last=Max("pk"))
     rows = Allocation.objects.filter(
         Q(deployment__in=ScheduleRun.objects.filter(pk__in=last.values("last")).values("deployment"))
         | Q(deployment__in=Deployment.objects.filter(PAUSED)),
         node=node,
-        executor="docker",
+        executor__in=list_container_image_executors(),
         current=True,
     )
     return (named - {""}) | list_instance_images(rows)

@@ -25,6 +25,7 @@ from deployments.spec.ensemble.workload.build import BUILD
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.storage.image.rules import PinnedImage, derive_image_name
 from node.image.rules import resolve_image_ids
+from node.machine.rules.executors import list_executor_names
 from node.machine.rules.instances import to_public_allocation_id
 from node.models import Image, KeptContainer, Node
 from node.volume.person_keys import build_keeper_id
@@ -68,9 +69,14 @@ def require_image_permission(identity: Identity, image: Image, path: str) -> Non
         )
 
 
+def list_container_image_executors() -> list[str]:
+    """Return the names of the executors whose images lie in a node's container engine."""
+    return list_executor_names(lambda abilities: abilities.uses_container_images)
+
+
 def list_images_in_use(node: Node) -> set[str]:
     """Return the names of the images that allocations on the node use until they end."""
-    rows = Allocation.objects.filter(node=node, executor="docker").exclude(
+    rows = Allocation.objects.filter(node=node, executor__in=list_container_image_executors()).exclude(
         status__in=states.ALLOCATION_TERMINAL
     )
     return list_instance_images(rows)
@@ -104,7 +110,7 @@ def _list_planned_images(node: Node, work: PlannedWork) -> set[str]:
 
 
 def _get_docker_image(spec: AllocationSpec) -> str:
-    return spec.workload.image if spec.executor == "docker" else ""
+    return spec.workload.image if spec.abilities.uses_container_images else ""
 
 
 def _derive_built_names(rows: QuerySet[Allocation]) -> dict[str, str]:
@@ -135,7 +141,7 @@ def collect_image_references(images: Sequence[Image], identity: Identity) -> dic
     nodes: dict[object, dict[str, Image]] = {}
     for row in images:
         nodes.setdefault(row.node_id, {})[row.image_id] = row
-    rows = Allocation.objects.filter(node__in=list(nodes), executor="docker")
+    rows = Allocation.objects.filter(node__in=list(nodes), executor__in=list_container_image_executors())
     kept = Q(pk__in=KeptContainer.objects.values("allocation_id"))
     rows = rows.filter(~Q(status__in=states.ALLOCATION_TERMINAL) | kept).order_by("pk")
     built = _derive_built_names(rows)

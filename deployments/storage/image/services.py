@@ -96,7 +96,7 @@ def list_disk_image_names(ensemble: Ensemble) -> set[str]:
     """Return the images that an ensemble gives by name instead of by path."""
     images: set[str] = set()
     for spec in ensemble.allocations.values():
-        if spec.executor == VM:
+        if spec.abilities.boots_guest:
             images |= {spec.workload.image, *(disk.image for disk in spec.workload.disks)}
     return {image for image in images if image and not image.startswith("/")}
 
@@ -105,7 +105,7 @@ def resolve_disk_images(owner: Identity, ensemble: Ensemble, name_owners: NameOw
     """Return the ensemble with the files of the images that it names. Raise Refusal if one is unknown."""
     allocations = dict(ensemble.allocations)
     for key, spec in ensemble.allocations.items():
-        if spec.executor == VM:
+        if spec.abilities.boots_guest:
             workload = _attach_image_files(owner, spec.workload, f"allocations.{key}.execution", name_owners)
             allocations[key] = replace(spec, workload=workload)
     return replace(ensemble, allocations=allocations)

@@ -166,7 +166,7 @@ def add_registry_logins(owner: Identity, ensemble: Ensemble) -> Ensemble:
             format_login_secret_name(registry) for registry in list_workload_registries(owner, spec.workload)
         ]
         for name, spec in ensemble.allocations.items()
-        if spec.executor == "docker" and not spec.workload.registry_login
+        if spec.abilities.uses_container_images and not spec.workload.registry_login
     }
     named = {login for logins in images.values() for login in logins}
     if not named or not Secret.objects.filter(name__in=named).exists():

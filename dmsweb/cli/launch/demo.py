@@ -31,6 +31,7 @@ from dmsweb.launch.listen import open_listener
 from dmsweb.launch.listen_settings import read_listen_options
 from dmsweb.launch.report import StartupError
 from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
+from node.machine.rules.executors import get_abilities
 
 EXAMPLES = ROOT / "examples"
 MEMORY_DIVISOR = 4
@@ -167,7 +168,9 @@ def _onboard(session: Session) -> None:
 
 
 def _run_example(session: Session, executor: str, cleanup: ExitStack) -> DemoResult:
-    file = EXAMPLES / ("hello.yaml" if executor == "docker" else "hello-process.yaml")
+    file = EXAMPLES / (
+        "hello.yaml" if get_abilities(executor).uses_container_images else "hello-process.yaml"
+    )
     session.output.log(f"deploying {file.relative_to(EXAMPLES.parent)}")
     submitted = time.time()
     from dmsweb.client.files.ensemble_file import (

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import click
 
 from dmsweb.cli.common.command_line import PassthroughCommand, SplitArguments
+from node.machine.rules.executors import get_abilities
 
 _LETTERS = re.compile(r"-[dit]+")
 _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)(?:([kmgt])i?)?b?", re.IGNORECASE)
@@ -18,7 +19,9 @@ class RunCommand(PassthroughCommand):
 
     def count_positionals(self, so_far: SplitArguments) -> int:
         """Return 0 for a service or a sandbox, which have no image."""
-        return 0 if so_far.values.get("--service") or so_far.values.get("--executor") == "process" else 1
+        executor = so_far.values.get("--executor")
+        has_image = not executor or get_abilities(executor).uses_container_images
+        return 1 if has_image and not so_far.values.get("--service") else 0
 
     def translate_option(self, so_far: SplitArguments, rest: Sequence[str]) -> list[str]:
         """Write the t of -it as --tty. A -t that stands apart from -i is the deadline if a number follows."""

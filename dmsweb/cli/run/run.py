@@ -45,6 +45,7 @@ from dmsweb.client.single_task import (
     upload_task_folder,
 )
 from dmsweb.client.submission import DeploymentOptions
+from node.machine.rules.executors import get_abilities
 
 STANDALONE_OPTIONS = frozenset(
     {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull", "sleep_after"}
@@ -297,12 +298,12 @@ def run(
     tty = tty and (detach or (sys.stdin.isatty() and sys.stdout.isatty() and not session.json))
     if tty and timeout is not None:
         raise click.UsageError("--timeout cannot be used with a terminal")
-    if folder is not None and executor != "docker":
+    if folder is not None and not get_abilities(executor).receives_files:
         raise click.UsageError("--upload needs a container: a sandbox gets no files")
     result_mappings = [ResultMapping.parse(text) for text in results]
     image, command = ("", words) if service else _split_image_and_command(words, executor)
     feeds_stdin = not (detach or array) and has_input()
-    if feeds_stdin and executor != "docker":
+    if feeds_stdin and not get_abilities(executor).receives_files:
         feeds_stdin = False
         if is_input_ready():
             session.output.log("standard input stays here: a sandbox gets none")
@@ -398,9 +399,10 @@ def _validate_option_placement(service: str, executor: str) -> None:
         if is_set and option.name in (STANDALONE_OPTIONS if service else SERVICE_OPTIONS):
             reason = "the service decides that" if service else "it needs --service"
             raise click.UsageError(f"{option.opts[0]} cannot be used here: {reason}")
-        in_sandbox = executor != "docker" and option.name == "tty"
+        in_sandbox = not get_abilities(executor).has_container_options
         if is_set and (
-            in_sandbox or (option.name in CONTAINER_OPTIONS and (service or executor != "docker"))
+            (option.name == "tty" and in_sandbox)
+            or (option.name in CONTAINER_OPTIONS and (service or in_sandbox))
         ):
             raise click.UsageError(f"{option.opts[0]} works only with an image: {DMS} run IMAGE")
 
@@ -443,7 +445,7 @@ def _build_one_off_fields(task: SingleTask) -> dict[str, Any]:
 
 
 def _split_image_and_command(words: tuple[str, ...], executor: str) -> tuple[str, tuple[str, ...]]:
-    if executor == "process":
+    if not get_abilities(executor).uses_container_images:
         if not words:
             raise click.UsageError(f"the command is missing: {DMS} run --executor process -- CMD...")
         return "", words

@@ -17,7 +17,7 @@ from capabilities.paging import prefix_related_fields
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part
 from deployments.models.allocation import RESTARTING, STANDING
 from deployments.rules.states import AllocationStatus
-from deployments.spec.ensemble.model import EXECUTORS, AllocationType
+from deployments.spec.ensemble.model import AllocationType
 from dmsweb.pages.admin.columns import (
     DetailedAdmin,
     render_deployment_link,
@@ -29,6 +29,7 @@ from dmsweb.pages.admin.columns import (
 from dmsweb.pages.admin.filters import ChoiceFilter, DeploymentFilter, NodeFilter, OwnerFilter
 from dmsweb.pages.templatetags.dms import amount, badge, said, time_ago
 from node.admin import invoke_and_report
+from node.machine.rules.executors import list_executor_names
 from node.machine.rules.quantities import GIB
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.rules.states import get_state_label
@@ -139,7 +140,7 @@ class AllocationAdmin(DetailedAdmin[str]):
         NodeFilter,
         ResourcesFilter,
         InstanceFilter,
-        build_fixed_values_filter("executor", EXECUTORS),
+        build_fixed_values_filter("executor", list_executor_names()),
         build_fixed_values_filter("type", tuple(AllocationType)),
     ]
     list_select_related = ["deployment", "owner", "node"]

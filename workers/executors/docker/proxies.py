@@ -11,6 +11,7 @@ from typing import Final
 
 from docker.utils.config import find_config_file
 
+from node.machine.rules.executors import get_abilities
 from workers.executors.docker.engine import Engine
 from workers.executors.order import ExecutionRequest, ProxyGrant
 
@@ -45,7 +46,7 @@ def strip_credentials(address: str) -> str:
 
 def _get_granted_proxies(engine: Engine, request: ExecutionRequest) -> tuple[dict[str, str], ProxyGrant]:
     # The variables of an emulator would not reach its virtual machine.
-    if request.of_other_site or request.egress.guarded or request.executor == "vm":
+    if request.of_other_site or request.egress.guarded or get_abilities(request.executor).boots_guest:
         return {}, ProxyGrant()
     engine.client()  # its address comes with the connection
     if not (proxies := _read_proxies(engine.address)):

@@ -11,6 +11,7 @@ from pathlib import Path
 from docker.errors import APIError
 
 from node.firewall.rules.egress import Egress, FirewallVerification, Reach
+from node.machine.rules.executors import get_abilities
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import HELPER_EXECUTOR, uses_host_network
@@ -21,8 +22,12 @@ from workers.network.firewall.files import EgressPolicy, FirewallStore
 from workers.network.firewall.table import DEFAULT_GUARDED_EGRESS, FirewallTable
 from workers.network.firewall.verifier import FirewallVerifier
 
-# The values of the label `dms.executor` of containers that run a workload's code. That of a build has no label.
-WORKLOADS = (None, "docker", "vm", HELPER_EXECUTOR)
+
+def _runs_workload_code(executor_label: str | None) -> bool:
+    """Say whether a container with this label `dms.executor` runs a workload's code. That of a build has none."""
+    if executor_label is None or executor_label == HELPER_EXECUTOR:
+        return True
+    return get_abilities(executor_label).is_behind_firewall
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,7 +214,7 @@ class Firewall:
             ):
                 for container in client.containers(filters={"network": name}):
                     labels = container.get("Labels") or {}
-                    if labels.get(EXECUTOR) in WORKLOADS:
+                    if _runs_workload_code(labels.get(EXECUTOR)):
                         stopped.add(container["Id"])
                         if execution_id := labels.get(f"{LABEL}.execution"):
                             kill(execution_id)

@@ -29,7 +29,7 @@ def apply_machine_user(workload: Runs, allocation: Allocation, mounts: Iterable[
     has no user for the person, and for workloads of other sites.
     """
     folders = [mount for mount in mounts if not mount.source.is_relative_to(home) and mount.source.is_dir()]
-    if not folders or workload.user or allocation.executor != "docker" or allocation.deployment.site:
+    if not folders or workload.user or not allocation.abilities.sets_user or allocation.deployment.site:
         return workload
     name = str(getattr(allocation.owner.user, "machine_user", ""))
     try:

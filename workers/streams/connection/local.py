@@ -37,7 +37,7 @@ async def connect_to_local_container(
 async def _dial_from_container(
     allocation: Allocation, executor: Executor, execution: Execution, host: str, port: int
 ) -> socket.socket:
-    if allocation.executor != "docker":
+    if not allocation.abilities.dials_from_inside:
         raise OpenFailedError(
             "no_network", f"{allocation} is no container, so nothing can connect from inside it"
         )

@@ -49,7 +49,7 @@ def _resolve_connector(allocation_id: str) -> Connect:
         raise OpenFailedError("allocation_not_running", f"allocation {allocation} is {allocation.status}")
     if load_allocation_site(allocation):
         return partial(connect_at_site, allocation)
-    if allocation.executor not in ("docker", "vm"):
+    if not allocation.abilities.accepts_connections:
         raise OpenFailedError("no_network", f"{allocation} runs in a sandbox, which has no network")
     if is_sibling_node(allocation.node):
         return partial(_connect_at_node, allocation)

@@ -11,8 +11,6 @@ from deployments.access.subnet.rules.wire import MEMBERS_MAX
 from deployments.lifecycle.allocation.rules.names import build_instance_names
 from deployments.spec.ensemble.model import AllocationSpec
 
-WITH_ADDRESSES = ("docker", "vm")
-
 
 @dataclass(frozen=True, slots=True)
 class MemberCandidate:
@@ -25,7 +23,7 @@ class MemberCandidate:
 
 def iter_segment_needs(spec: AllocationSpec, dns_name: str) -> Iterator[SegmentNeed]:
     """Yield what an instance needs in each of its networks; nothing if it has no address of its own."""
-    naming = build_instance_names(spec, dns_name) if spec.executor in WITH_ADDRESSES else None
+    naming = build_instance_names(spec, dns_name) if spec.abilities.joins_networks else None
     if naming is None:
         return
     for place in naming.places:

@@ -26,13 +26,13 @@ from deployments.models import STOPPING, Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.spec.ensemble.workload.model import KEEP
 from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_within_hours
+from node.machine.rules.executors import list_executor_names
 from node.wake import enqueue_on_commit, format_node_queue
 
 ARRANGE_TASK = "workers.tasks.execute.arrange"
-EXECUTORS_WITH_NAMES = ("docker", "vm")
 Status = Allocation.Status
 # Only the deployments of such instances have load balancers, redirected ports, or names that have changed hands.
-NEEDS_LAYOUT = Q(executor__in=EXECUTORS_WITH_NAMES) & (
+NEEDS_LAYOUT = (
     Q(prepared_at__isnull=False)
     | Q(replaces__isnull=False)
     | Q(spec__has_key="copy_of")
@@ -41,11 +41,13 @@ NEEDS_LAYOUT = Q(executor__in=EXECUTORS_WITH_NAMES) & (
 )
 
 
+def _match_named_instances() -> Q:
+    return Q(executor__in=list_executor_names(lambda abilities: abilities.joins_networks))
+
+
 def load_name_layout(node_id: UUID, deployment_id: str, ready: Collection[str] = ()) -> NameLayout:
     """Return the layout of a deployment on a node. The instances `ready` are about to count as up."""
-    rows = Allocation.objects.filter(
-        deployment=deployment_id, node=node_id, executor__in=EXECUTORS_WITH_NAMES
-    )
+    rows = Allocation.objects.filter(_match_named_instances(), deployment=deployment_id, node=node_id)
     members, alone = [], True
     for row in rows.exclude(status__in=ALLOCATION_TERMINAL).exclude(execution_id="").order_by("round", "pk"):
         spec, ensemble = row.parsed_spec, load_version_ensemble(row.version_id)
@@ -58,7 +60,9 @@ def load_name_layout(node_id: UUID, deployment_id: str, ready: Collection[str] =
                     service=spec.service,
                     naming=naming,
                     ports=row.bindings,
-                    redirects=list_port_redirects(ensemble, row.name) if row.executor == "docker" else (),
+                    redirects=list_port_redirects(ensemble, row.name)
+                    if row.abilities.hands_over_names
+                    else (),
                     current=row.current,
                     in_group=spec.group,
                     leaving=row.stopping,
@@ -71,7 +75,9 @@ def load_name_layout(node_id: UUID, deployment_id: str, ready: Collection[str] =
 
 def find_layout_executor(deployment_id: str, node_id: UUID) -> str | None:
     """Return the executor that has the names of a deployment on a node; None if there is nothing to arrange."""
-    rows = Allocation.objects.filter(NEEDS_LAYOUT, deployment=deployment_id, node=node_id)
+    rows = Allocation.objects.filter(
+        _match_named_instances(), NEEDS_LAYOUT, deployment=deployment_id, node=node_id
+    )
     return rows.order_by("executor").values_list("executor", flat=True).first()
 
 
@@ -79,7 +85,7 @@ def list_deployments_with_layout(node_id: UUID) -> list[str]:
     """Return the deployments that run on a node, and may have something to arrange there."""
     rows = Allocation.objects.filter(node=node_id)
     unfinished = rows.exclude(status__in=ALLOCATION_TERMINAL).values("deployment")
-    instances = rows.filter(NEEDS_LAYOUT, deployment__in=unfinished).order_by()
+    instances = rows.filter(_match_named_instances(), NEEDS_LAYOUT, deployment__in=unfinished).order_by()
     return list(instances.values_list("deployment", flat=True).distinct())
 
 

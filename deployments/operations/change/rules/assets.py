@@ -78,7 +78,7 @@ def iter_image_assets(spec: AllocationSpec, dockerfile: DockerfileReader) -> Ite
     Only the builder knows what a name with variables means. Such a name counts as the same while all of them are.
     """
     workload = spec.workload
-    if spec.executor != "docker":
+    if not spec.abilities.uses_container_images:
         return
     build = workload.build
     text = dockerfile(build) if build else ""

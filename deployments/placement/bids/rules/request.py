@@ -484,7 +484,7 @@ def _build_requested_node(
             (need, f"allocations.{key}.execution.{need}")
             for key, item in allocations.items()
             for need, is_required in ((KVM, item.workload.kvm), (UEFI, item.workload.uefi))
-            if item.executor == "vm" and is_required
+            if item.abilities.boots_guest and is_required
         ),
         abilities=tuple(ability for item in allocations.values() for ability in _iter_engine_abilities(item)),
         later_features=common.union(_iter_later_features(spec, allocations.values())),

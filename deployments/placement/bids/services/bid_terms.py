@@ -28,6 +28,7 @@ from node.capability.rules.money import Rates
 from node.capability.rules.preferences import is_interruptible
 from node.capability.services import find_node_coordinates, find_node_rates, place_of
 from node.hosts.rules.lease import get_own_leader_term
+from node.machine.rules.executors import get_abilities
 from node.machine.rules.gpu_state import GpuState, GpuStatus
 from node.machine.rules.gpus import GpuTraits
 from node.machine.rules.ledger import UNITS
@@ -112,7 +113,7 @@ class Bidder:
             free=free,
             beside=tuple(beside),
             coordinates=find_node_coordinates(self.node),
-            guests=_detect_vm_mode(self.node) if "vm" in dict(asked.executors) else "",
+            guests=_detect_vm_mode(self.node, dict(asked.executors)),
             default_rights=self._rights.are_default,
             router=self.node.router_engine,
             gpus=self._gpus,
@@ -139,9 +140,12 @@ def _mark_used_by_owner(state: GpuState) -> GpuState:
     return replace(state, status=GpuStatus.USED_BY_OWNER) if state.status is GpuStatus.FREE else state
 
 
-def _detect_vm_mode(node: Node) -> str:
-    """Return how the node runs virtual machines."""
-    return KVM if KVM in (node.executors.get("vm", {}).get("platforms") or ()) else "emulated"
+def _detect_vm_mode(node: Node, executors: Iterable[str]) -> str:
+    """Return how the node runs the virtual machines of these executors; empty if they boot none."""
+    for name in executors:
+        if get_abilities(name).boots_guest:
+            return KVM if KVM in (node.executors.get(name, {}).get("platforms") or ()) else "emulated"
+    return ""
 
 
 def count_gpu_kinds(states: Iterable[GpuState]) -> tuple[GpuKind, ...]:

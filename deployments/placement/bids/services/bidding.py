@@ -35,6 +35,7 @@ from node.capability.rules.location import normalize_continent
 from node.capability.services import describe_location_source, place_of
 from node.firewall.decline_reasons import list_firewall_decline_reasons
 from node.machine.rules.engines import ENGINE_LIMITATIONS
+from node.machine.rules.executors import get_abilities
 from node.machine.rules.hardware import UsageDocument
 from node.machine.services.capacity import CapacityChecker
 from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
@@ -197,7 +198,11 @@ def _check_constraints(
                     hint=state.get("hint", "") or f"{DMS} doctor says what each lack costs",
                 )
             )
-        elif executor == "process" and state.get("unlimited") and owner.kind == Identity.Kind.PEER:
+        elif (
+            get_abilities(executor).needs_limits_for_guests
+            and state.get("unlimited")
+            and owner.kind == Identity.Kind.PEER
+        ):
             message = "this node runs sandboxes only for its own site"
             hint = f"{DMS} doctor on {node.name} tells its owner why"
             reasons.append(Reason("executor", message, path, needed=executor, hint=hint))
@@ -216,7 +221,7 @@ def _check_platforms(node: Node, requested_node: RequestedNode) -> Iterator[Reas
     for executor, path in (
         requested_node.executors if ports and ALONE in (guests.get("platforms") or ()) else ()
     ):
-        if executor == "vm":
+        if get_abilities(executor).boots_guest:
             yield Reason(
                 "port",
                 "virtual machines have no network on this node, because Docker is missing there",

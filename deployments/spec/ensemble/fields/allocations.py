@@ -30,9 +30,16 @@ from deployments.spec.ensemble.problems import SourcePosition, join_field_path
 from deployments.spec.ensemble.text.tree import Scalar, Tree
 from deployments.spec.ensemble.workload.execution_reader import SCHEMA as EXECUTION
 from deployments.spec.ensemble.workload.execution_reader import normalize_executor, read_execution
-from deployments.spec.ensemble.workload.model import EXECUTORS, Workload
+from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK, SHARED_NETWORK
 from deployments.spec.formats.entries import PATH_MAX
+from node.machine.rules.executors import (
+    BUILT_IN_EXECUTORS,
+    ExecutorAbilities,
+    get_abilities,
+    is_known_executor,
+    list_executor_names,
+)
 
 # Whether the dependents of an allocation wait for its start or for its end.
 STARTED, COMPLETED = "started", "completed"
@@ -150,7 +157,9 @@ class AllocationSpec(Spec):
         _TYPE, "a service runs until it is stopped; a task runs to completion", always=True
     )
     executor: str = declare_field(
-        field_types.choice_with_default(EXECUTORS), "the executor that runs the allocation", always=True
+        field_types.choice_with_default(BUILT_IN_EXECUTORS),
+        "the executor that runs the allocation",
+        always=True,
     )
     resources: ResourceSpec = declare_field(
         _RESOURCES, "the CPU, memory, disk and optional GPUs to reserve", always=True
@@ -285,6 +294,11 @@ class AllocationSpec(Spec):
         return replace(self, depends_on=tuple(new for _, new in pairs), wait_for=conditions)
 
     @property
+    def abilities(self) -> ExecutorAbilities:
+        """The abilities of its executor."""
+        return get_abilities(self.executor)
+
+    @property
     def service(self) -> str:
         """The name that it has in common with its other copies."""
         return self.copy_of or self.name
@@ -297,7 +311,7 @@ class AllocationSpec(Spec):
         return (
             needs_balancer
             and own_address
-            and self.executor == "docker"
+            and self.abilities.hands_over_names
             and self.type == AllocationType.SERVICE
         )
 
@@ -311,7 +325,7 @@ class AllocationSpec(Spec):
         """Whether an attempt can start with the results of the one before. Only a container can be given files."""
         if self.fresh_results or self.workload.read_only:
             return False
-        return self.type == AllocationType.TASK and self.executor == "docker" and bool(self.results)
+        return self.type == AllocationType.TASK and self.abilities.receives_files and bool(self.results)
 
     @property
     def drain_s(self) -> float:
@@ -398,10 +412,11 @@ def read_allocation(
 
 def _read_executor(reader: FieldReader) -> str:
     node = reader.items.get("executor")
-    # `null` names an executor here, though YAML reads it as nothing.
-    if isinstance(node, Scalar) and node.text == "null":
-        return "null"
-    return reader.read_choice("executor", EXECUTORS, "", required=f"one of: {', '.join(EXECUTORS)}")
+    # The text counts, because `null` names an executor here, though YAML reads it as nothing.
+    if isinstance(node, Scalar) and is_known_executor(node.text):
+        return node.text
+    names = list_executor_names()
+    return reader.read_choice("executor", names, "", required=f"one of: {', '.join(names)}")
 
 
 def _read_provision(reader: FieldReader, roots: RootDefinitions) -> tuple[str, ...]:
@@ -446,7 +461,7 @@ def _check_move_after(reader: FieldReader, spec: AllocationSpec) -> None:
 
 
 def _check_results(reader: FieldReader, paths: tuple[str, ...], executor: str) -> None:
-    if paths and executor not in ("docker", "process"):
+    if paths and not get_abilities(executor).returns_results:
         reader.error("results", f"the executor {executor} keeps no results", "leave it out")
     for index, path in enumerate(paths):
         if ".." in path.split("/") or not path.strip("/") or "\0" in path or len(path) > PATH_MAX:
@@ -460,7 +475,7 @@ def _check_results(reader: FieldReader, paths: tuple[str, ...], executor: str) -
 
 def _read_keys(reader: FieldReader, roots: RootDefinitions, executor: str) -> tuple[KeySpec, ...]:
     keys = []
-    if reader.find("keys") is not None and executor != "docker":
+    if reader.find("keys") is not None and not get_abilities(executor).receives_files:
         mark = reader.node.locate_key("keys")
         reader.report.warn(
             join_field_path(reader.path, "keys"),

@@ -9,6 +9,7 @@ from typing import Final, Self
 from deployments.spec.ensemble.fields import field_types
 from deployments.spec.ensemble.fields.reader import FieldReader
 from deployments.spec.ensemble.fields.records import Spec, declare_field
+from node.machine.rules.executors import get_abilities
 
 LONGEST_S: Final = 6 * 3600
 
@@ -35,7 +36,7 @@ class BackupSpec(Spec):
 
     def check_and_normalize(self, reader: FieldReader) -> Self:
         executor, leave_out = reader.context.within.executor, tuple(map(posixpath.normpath, self.leave_out))
-        if self.pause and executor not in ("docker", ""):
+        if self.pause and executor and not get_abilities(executor).can_pause:
             reader.error(
                 "pause", f"the executor {executor} cannot pause", "let a `command` write a dump instead"
             )

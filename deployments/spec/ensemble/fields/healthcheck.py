@@ -18,6 +18,7 @@ from deployments.spec.ensemble.fields.reader import CurrentAllocation, FieldRead
 from deployments.spec.ensemble.fields.records import FieldType, Spec, declare_field
 from deployments.spec.ensemble.problems import join_field_path
 from deployments.spec.ensemble.text import tree
+from node.machine.rules.executors import get_abilities
 
 # The check that the image brings, with other timings; and no check, even if the image has one.
 IMAGE, NONE = "image", "none"
@@ -131,7 +132,9 @@ class HealthcheckSpec(Spec):
                 join_field_path(reader.path, "interval"), mark, message, f"write {min_s:g}s or longer"
             )
         # In V1 JSON a missing period is one of 0.
-        boots = within.executor == "vm" and not (reader.find("start_period") or reader.context.canonical)
+        boots = get_abilities(within.executor).boots_guest and not (
+            reader.find("start_period") or reader.context.canonical
+        )
         keeps = self.type == IMAGE and not reader.find("on_unhealthy")
         return replace(
             self,
@@ -163,16 +166,16 @@ class HealthcheckSpec(Spec):
 
 
 def _check_executor(reader: FieldReader, kind: str, executor: str) -> None:
-    if kind in ("http", "tcp") and executor == "process":
+    abilities = get_abilities(executor)
+    if kind in ("http", "tcp") and not abilities.has_ports:
         message = f"a process has no network of its own, so that no {kind} check reaches it"
         reader.error("type", message, "use type command, which runs inside its sandbox")
-    if kind in ("command", "tcp") and executor == "vm":
+    if (kind == "command" and not abilities.reaches_inside) or (kind == "tcp" and abilities.boots_guest):
         reason = "runs inside, where no node can look" if kind == "command" else "always succeeds for a vm"
         reader.error("type", f"a {kind} check {reason}", "use type http")
-    if kind == IMAGE and executor not in ("docker", ""):
-        reader.error(
-            "type", f"a {executor} has no image", f"use type {'http' if executor == 'vm' else 'command'}"
-        )
+    if kind == IMAGE and executor and not abilities.uses_container_images:
+        instead = "command" if abilities.reaches_inside else "http"
+        reader.error("type", f"a {executor} has no image", f"use type {instead}")
 
 
 def _warn_of_other_kinds(check: FieldReader, kind: str) -> None:

@@ -77,7 +77,7 @@ def _check_group(spec: AllocationSpec, reader: FieldReader, locator: SourceLocat
         if update is not None and update.order == START_FIRST
     ]
     problems = {
-        ("only containers form a group", "use the executor docker"): spec.executor != "docker",
+        ("only containers form a group", "use the executor docker"): not spec.abilities.hands_over_names,
         ("each replica of a group needs an address of its own", "leave `network_mode` out"): not own_address,
         ("a group is replaced as a whole, after its end", "leave `order: start-first` out"): bool(rolling),
     }

@@ -18,6 +18,7 @@ from deployments.spec.ensemble.names import VOLUME
 from deployments.spec.ensemble.problems import join_field_path
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
 from deployments.spec.formats.entries import PATH_MAX
+from node.machine.rules.executors import get_abilities
 
 _SUBPATH = re.compile(r"(?:/(?!\.\.?(?:/|\Z))[^/\x00\ud800-\udfff]{1,255})+")
 
@@ -137,7 +138,7 @@ def read_volumes(parent: FieldReader, roots: dict[str, Tree], executor: str) -> 
         volume = _read_volume(context, item, path, roots)
         if volume is None:
             continue
-        if volume.subpath and executor != "docker":
+        if volume.subpath and not get_abilities(executor).mounts_subpaths:
             context.report.error(
                 path, item.mark, "only a container can mount a subpath", "mount the whole volume"
             )

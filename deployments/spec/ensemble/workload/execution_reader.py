@@ -14,7 +14,7 @@ from deployments.spec.ensemble.text.tree import Mapping, Scalar, Sequence, Tree,
 from deployments.spec.ensemble.workload import options
 from deployments.spec.ensemble.workload.files import FILES, FileSpec, is_http_url, read_url_checksum
 from deployments.spec.ensemble.workload.hooks import SHELL
-from deployments.spec.ensemble.workload.model import EXECUTORS, Workload
+from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.virtual_machine import (
     DISKS_MAX,
     FILES_FOLDER,
@@ -23,6 +23,12 @@ from deployments.spec.ensemble.workload.virtual_machine import (
     format_disk_path,
 )
 from deployments.spec.formats.entries import is_digest
+from node.machine.rules.executors import (
+    BUILT_IN_EXECUTORS,
+    get_abilities,
+    is_known_executor,
+    list_executor_names,
+)
 
 # An operating system needs more time to end than a container.
 GUEST_GRACE_NS: Final = 30 * 10**9
@@ -38,7 +44,7 @@ _UNKNOWN_FIELD_HINTS: Final = {
 }
 # Members that people write, and that no stored workload has.
 _INPUT_ONLY_FIELDS: Final[schema_fragments.Schema] = {
-    "type": schema_fragments.build_enum_schema(EXECUTORS, "must be the same as `executor`"),
+    "type": schema_fragments.build_enum_schema(tuple(BUILT_IN_EXECUTORS), "must be the same as `executor`"),
     "root_file_system": schema_fragments.build_text_schema("firecracker: an alias of `image`"),
     "checksum": schema_fragments.build_text_schema(
         "vm: the checksum of an `image` that is a URL, as sha256:.. or sha512:.."
@@ -51,23 +57,23 @@ SCHEMA: Final = schema_fragments.build_object_schema(
 )
 
 
-def _list_executor_fields(executor: str) -> set[str]:
+def _list_syntax_fields(syntax: str) -> set[str]:
     return {
         "type",
-        *(name for name, declared in Workload.get_declared_fields().items() if executor in declared.of),
+        *(name for name, declared in Workload.get_declared_fields().items() if syntax in declared.of),
     }
 
 
 _GUEST: Final = MapShape(
     "vm execution",
-    _list_executor_fields("vm") | {"checksum"},
+    _list_syntax_fields("vm") | {"checksum"},
     quiet={"root_file_system": "image"},
     hints={"cmd": "a virtual machine runs what its image starts; write `user_data`"},
 )
 SHAPES: Final = {
     name: MapShape(
         f"{name} execution",
-        _list_executor_fields(name),
+        _list_syntax_fields(name),
         hints=_UNKNOWN_FIELD_HINTS,
         unknown="passed to the executor unchecked",
     )
@@ -88,7 +94,7 @@ def read_execution(parent: FieldReader, executor: str) -> Workload:
         open_field_reader(parent.context, SHAPES["docker"], node, path)
         return Workload()
     execution_type = _read_type(node)
-    if execution_type not in EXECUTORS:
+    if not is_known_executor(execution_type):
         type_node = node.items.get("type")
         parent.report.error(
             join_field_path(path, "type"),
@@ -96,10 +102,10 @@ def read_execution(parent: FieldReader, executor: str) -> Workload:
             f"unsupported execution type {execution_type[:60]!r}"
             if execution_type
             else "execution needs `type`",
-            f"one of: {', '.join(EXECUTORS)}",
+            f"one of: {', '.join(list_executor_names())}",
         )
         return Workload()
-    if executor and executor in EXECUTORS and executor != execution_type:
+    if executor and executor != execution_type:
         parent.report.error(
             join_field_path(path, "type"),
             node.locate_key("type"),
@@ -107,13 +113,14 @@ def read_execution(parent: FieldReader, executor: str) -> Workload:
             "make them equal",
         )
     field_nodes = _flatten_params(node)
-    if execution_type == "null":
+    syntax = get_abilities(execution_type).execution_syntax
+    if not syntax:
         return Workload.from_params(
-            {key: tree_to_json(value) for key, value in field_nodes.items() if key != "type"}, "null"
+            {key: tree_to_json(value) for key, value in field_nodes.items() if key != "type"}, execution_type
         )
     flat = Mapping(field_nodes, node.mark, node.marks)
-    execution = FieldReader(parent.context, SHAPES[execution_type], flat, path, node.locate_key("type"))
-    workload, shape = _READERS[execution_type](execution), SHAPES[execution_type]
+    execution = FieldReader(parent.context, SHAPES[syntax], flat, path, node.locate_key("type"))
+    workload, shape = _READERS[syntax](execution), SHAPES[syntax]
     # The executor gets unknown members too, as in the original.
     if unknown := field_nodes.keys() - shape.known - shape.older.keys() - shape.quiet.keys():
         workload = Workload.from_params(
@@ -124,7 +131,7 @@ def read_execution(parent: FieldReader, executor: str) -> Workload:
 
 def normalize_executor(executor: str) -> str:
     """Return the executor that runs an execution of this type."""
-    return "vm" if executor == "firecracker" else executor
+    return get_abilities(executor).alias_of or executor
 
 
 def _read_type(node: Mapping) -> str:

@@ -28,7 +28,6 @@ from deployments.spec.ensemble.workload.networks import ENTRIES, NetworkAttachme
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK, SHARED_NETWORK, RegistryLogin, Ulimit
 from deployments.spec.ensemble.workload.virtual_machine import VmDiskSpec
 
-EXECUTORS: Final = (DOCKER, "process", "vm", "firecracker", "containerd", "null")
 AnyHook = TypeVar("AnyHook", bound=LifecycleHook)
 # Members that queries, the translator and the command line name.
 KEEP, UNNAMED, EXPOSE, GRACE = "keep_container", "unnamed_volumes", "expose", "stop_grace_period"
@@ -37,6 +36,7 @@ GRACE_MAX_S: Final = 600.0
 KEEPING_SINCE: Final = "0.3.0"
 # One feature for the options of release 0.2, because a bid request can name only a few.
 CONTAINER_OPTIONS: Final = "container_options"
+# The values of `ExecutorAbilities.execution_syntax` that have a field.
 _CONTAINERS: Final = (DOCKER, "containerd")
 _COMMANDS: Final = (*_CONTAINERS, "process")
 _VM: Final = ("vm",)

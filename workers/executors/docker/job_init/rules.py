@@ -7,6 +7,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from deployments.spec.ensemble.model import AllocationType
+from node.machine.rules.executors import get_abilities
 from workers.executors.base import LABEL
 from workers.executors.docker.job_init.program import DEFERRED_PREFIX, DEFERRED_VARIABLES
 from workers.executors.docker.job_init.runtime import build_command_line
@@ -25,7 +26,7 @@ MIN_RAM_BYTES: Final = 32 << 20
 
 def is_job(request: ExecutionRequest) -> bool:
     """Say whether the request is for a container task outside a compose file."""
-    is_container_task = request.type == AllocationType.TASK and request.executor == "docker"
+    is_container_task = request.type == AllocationType.TASK and get_abilities(request.executor).adds_job_init
     return is_container_task and not request.workload.is_from_compose_file
 
 
