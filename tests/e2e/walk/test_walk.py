@@ -69,7 +69,7 @@ def test_job_reads_only_the_data_of_the_intended_owner(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("node", "take"), [(OWN, pauses.change_a_secret), (PROVIDER, pauses.drain_for_a_while)]
 )
-def test_container_keeps_its_files_when_a_new_version_is_applied(tmp_path, node, take):
+def test_container_keeps_its_files_over_a_secret_change_or_a_drain(tmp_path, node, take):
     with two_sites(tmp_path) as sites:
         walker = Walker(sites, 0)
         owner = walker.people[0]

@@ -151,7 +151,7 @@ def test_ended_lender_that_restarts_needs_its_own_capacity(node: Node) -> None:
     ledger.allocate_reservation("a2")
 
 
-def test_reservation_marked_as_kept_does_not_expire_even_if_committed_again(node: Node) -> None:
+def test_reservation_with_cleared_expiry_survives_a_repeated_commit(node: Node) -> None:
     commit(node, item("a", 100))
     ledger.clear_reservation_expiry(["a"])
     commit(node, item("a", 100))
