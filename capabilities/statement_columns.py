@@ -62,7 +62,12 @@ class StatedReason(models.Model):
     @property
     def reason_statement(self) -> Statement | None:
         """The reason, or None if the state needs no explanation."""
-        return load_statement(self.reason_code, self.reason_fields, self.reason) if self.reason else None
+        return load_reason(self.reason_code, self.reason_fields, self.reason)
+
+
+def load_reason(code: object, fields: object, text: str) -> Statement | None:
+    """Return the statement in the three columns of a reason, or None if they are empty."""
+    return load_statement(code, fields, text) if text else None
 
 
 def build_event_columns(event: Statement) -> dict[str, JsonValue]:
@@ -70,8 +75,12 @@ def build_event_columns(event: Statement) -> dict[str, JsonValue]:
     return {"text": event.describe(), "code": event.code, "fields": event.dump()["fields"]}
 
 
-def build_reason_columns(reason: Statement | None) -> dict[str, JsonValue]:
-    """Return the column values of a `StatedReason`."""
+def build_reason_columns(reason: Statement | None, column: str = "reason") -> dict[str, JsonValue]:
+    """Return the column values of a `StatedReason`, or of another reason that is stored in the same way."""
     if reason is None:
-        return {"reason": "", "reason_code": None, "reason_fields": None}
-    return {"reason": reason.describe(), "reason_code": reason.code, "reason_fields": reason.dump()["fields"]}
+        return {column: "", f"{column}_code": None, f"{column}_fields": None}
+    return {
+        column: reason.describe(),
+        f"{column}_code": reason.code,
+        f"{column}_fields": reason.dump()["fields"],
+    }

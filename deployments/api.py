@@ -212,7 +212,11 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             self._queue_positions |= compute_queue_positions(getattr(self.parent, "instance", None) or [row])
         return self._queue_positions[row.pk]
 
-    shapes: ClassVar = {"metadata": dict[str, str], "reasons": list[Reason]}
+    shapes: ClassVar = {
+        "metadata": dict[str, str],
+        "reasons": list[Reason],
+        "reason_fields": dict[str, Any] | None,
+    }
 
     class Meta:
         model = Deployment
@@ -235,6 +239,8 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             "state",
             "outcome",
             "reason",
+            "reason_code",
+            "reason_fields",
             "needed",
             "public",
             "machines",

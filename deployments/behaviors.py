@@ -192,6 +192,8 @@ def deployment_status(
         outcome=deployment.outcome or None,
         unreached=list_unreached_hosts(deployment) or None,
         error=deployment.reason,
+        reason_code=deployment.reason_code,
+        reason_fields=deployment.reason_fields,
         queue=_find_queue_place(deployment),
         public=_list_public_ports(deployment.pk),
         usage=_load_usage(call, list(deployment.allocations.all())) if request.include_usage else None,
@@ -320,6 +322,8 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
         outcome=deployment.outcome or None,
         unreached=list_unreached_hosts(deployment) or None,
         reason=deployment.reason,
+        reason_code=deployment.reason_code,
+        reason_fields=deployment.reason_fields,
         reasons=deployment.reasons,
         manifest=build_deployment_manifest(deployment),
         allocations=[

@@ -25,6 +25,8 @@ from node.actors.rules.shapes import Shaped
 PUBLIC_HELP = (
     "Ports that people open without a login: allocation, port, access, web_name, domain, link_ends_at, words."
 )
+REASON_CODE_HELP = "Identifies the reason of the status. Reasons of releases before 0.6 have none."
+REASON_FIELDS_HELP = "The names and figures in the reason of the status."
 OUTCOME_HELP = f"How the deployment has ended: {', '.join(Outcome)}; left out until it ends."
 PULL_HELP = "Ask the registries for the images that the tags name now, and run those."
 AGREED_HELP = "Deploy it also if it costs more than the amount above which you want to be asked."
@@ -244,6 +246,8 @@ class DeploymentStatusResponse(Message):
     outcome: str | None = Field(None, alias="Outcome", description=OUTCOME_HELP)
     unreached: list[str] | None = Field(None, alias="Unreached", description=UNREACHED_HELP)
     error: str = Field("", alias="Error")
+    reason_code: str | None = Field(None, alias="ReasonCode", description=REASON_CODE_HELP)
+    reason_fields: dict[str, Any] | None = Field(None, alias="ReasonFields", description=REASON_FIELDS_HELP)
     queue: QueuePlace | None = Field(None, alias="Queue", description="Only while it waits in the queue.")
     public: list[Shaped[PublicPort]] | None = Field(None, alias="Public", description=PUBLIC_HELP)
     usage: dict[str, Shaped[AllocationUsage]] | None = Field(None, alias="Usage", description=USAGE_HELP)
@@ -350,6 +354,8 @@ class DeploymentInfoResponse(Message):
     outcome: str | None = Field(None, alias="Outcome", description=OUTCOME_HELP)
     unreached: list[str] | None = Field(None, alias="Unreached", description=UNREACHED_HELP)
     reason: str = Field("", alias="Reason")
+    reason_code: str | None = Field(None, alias="ReasonCode", description=REASON_CODE_HELP)
+    reason_fields: dict[str, Any] | None = Field(None, alias="ReasonFields", description=REASON_FIELDS_HELP)
     reasons: list[Shaped[Reason]] = Field(default_factory=list, alias="Reasons")
     manifest: Shaped[Manifest] = Field(alias="Manifest")
     allocations: list[Shaped[AllocationView]] = Field(alias="Allocations")

@@ -12,6 +12,8 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
+from capabilities.rules.statements import Statement
+from capabilities.statement_columns import load_reason
 from deployments.rules import states
 from deployments.rules.failures import Cause, describe_cause
 from deployments.rules.ports import PortBinding
@@ -84,6 +86,8 @@ class Allocation(Recorded):
         "checkpoint_problem",
         "results_since",
         "end_reported_at",
+        "desired_reason_code",
+        "desired_reason_fields",
     )
     recorded_as = {
         "blocked_by": "in_way",
@@ -201,6 +205,19 @@ class Allocation(Recorded):
     )
     desired_reason = models.CharField(
         db_column="desired_why", max_length=120, blank=True, help_text="Why it is to stop or to start again."
+    )
+    desired_reason_code = models.CharField(  # noqa: DJ001
+        max_length=64,
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Identifies the reason to stop or restart, for programs.",
+    )
+    desired_reason_fields = models.JSONField(
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The names and figures in the reason to stop or restart, for programs.",
     )
     # These may be null, so that SQLite adds them without copying the table.
     evicted = models.BooleanField(
@@ -413,6 +430,11 @@ class Allocation(Recorded):
         if self.paused:
             return False  # it resumes automatically when its machine accepts work again
         return self.status in ALLOCATION_TERMINAL or self.desired == Desired.STOP
+
+    @property
+    def desired_reason_statement(self) -> Statement | None:
+        """Why the instance is to stop or to start again."""
+        return load_reason(self.desired_reason_code, self.desired_reason_fields, self.desired_reason)
 
     @property
     def restart_why(self) -> str:

@@ -10,7 +10,8 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from capabilities.statement_columns import StatedEvent
+from capabilities.rules.statements import Statement
+from capabilities.statement_columns import StatedEvent, StatedReason, load_reason
 from deployments.models.allocation import (
     Allocation,
 )
@@ -47,7 +48,7 @@ HOLDS_NAME = models.Q(status__in=states.UNFINISHED) | ASLEEP
 IN_SERVICE = models.Q(status__in=states.UNFINISHED, desired=Desired.RUN) | ASLEEP
 
 
-class Deployment(Recorded):
+class Deployment(StatedReason, Recorded):
     """A submitted ensemble. Its id, name, owner and timeline stay the same across updates.
 
     `version` and `desired` hold the desired state. The engine derives `status` (docs/development/engine.md).
@@ -59,6 +60,10 @@ class Deployment(Recorded):
         "update",
         "demand",
         "reasons",
+        "reason_code",
+        "reason_fields",
+        "failure_code",
+        "failure_fields",
         "updated_at",
         "unreconciled",
         "has_subnet",
@@ -162,6 +167,16 @@ class Deployment(Recorded):
         choices=[(choice.value, choice.value) for choice in (Desired.RUN, Desired.STOP)],
     )
     failure = models.TextField(blank=True, help_text="Why it ends as Failed once everything is stopped.")
+    failure_code = models.CharField(  # noqa: DJ001
+        max_length=64,
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Identifies the failure, for programs.",
+    )
+    failure_fields = models.JSONField(
+        null=True, blank=True, editable=False, help_text="The names and figures in the failure, for programs."
+    )
     unreconciled = models.BooleanField(
         default=False, editable=False, help_text="Another site has reported what the engine has not seen yet."
     )
@@ -326,6 +341,11 @@ class Deployment(Recorded):
         return derive_display_state(
             self.status, self.outcome, queued=waits, asleep=self.asleep_at is not None
         )
+
+    @property
+    def failure_statement(self) -> Statement | None:
+        """Why the deployment ends as Failed, or None if it does not."""
+        return load_reason(self.failure_code, self.failure_fields, self.failure)
 
     @property
     def source(self) -> str:

@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
+from capabilities.statement_columns import StatedReason
 from deployments.rules.states import UpdateState, build_enum_choices
 
 
@@ -51,7 +52,7 @@ class Version(models.Model):
         super().save(**options | {"force_insert": True})
 
 
-class Update(models.Model):
+class Update(StatedReason):
     """A rollout of a version to a running deployment, or a move. `Deployment.update` is the one in progress."""
 
     deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="updates")

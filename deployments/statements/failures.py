@@ -1,0 +1,51 @@
+"""Why a service or task has ended or failed."""
+
+from __future__ import annotations
+
+from capabilities.rules.statements import Statement, statement
+from deployments.rules.failures import MACHINE_CAUSES, Cause, describe_cause
+
+
+@statement("end_cause")
+class EndCause(Statement):
+    """Why an attempt has ended, such as `exit code 2`. Make it with `build_end_cause`."""
+
+    cause: Cause | None  # None if it has none, or one that this release does not know
+    detail: str = ""  # from the executor or the other site
+    exit_code: int | None = None
+    detail_names_cause: bool = False
+
+    def describe(self) -> str:
+        if self.cause is None or self.detail_names_cause:
+            return self.detail
+        label = describe_cause(self.cause)
+        return f"{label}: {self.detail}" if self.detail else label
+
+
+def build_end_cause(cause: str, detail: str = "", exit_code: int | None = None) -> EndCause:
+    """Return the statement for the cause and the detail that an instance or a report has."""
+    if cause not in Cause.__members__.values():
+        return EndCause(None, describe_cause(cause, detail), exit_code)
+    return EndCause(Cause(cause), detail, exit_code, detail.startswith(describe_cause(cause)))
+
+
+@statement("service_failed")
+class ServiceFailed(Statement):
+    """A service or task has failed, or its machine has ended it. `machine` is set if the sentence names it."""
+
+    service: str
+    end: EndCause
+    machine: str = ""
+
+    def describe(self) -> str:
+        subject = f"{self.service} on {self.machine}" if self.machine else self.service
+        cause = self.end.cause
+        if cause is Cause.EVICTED:
+            return f"{subject} was {self.end}"
+        if cause in MACHINE_CAUSES:
+            return f"{subject} ended: {self.end}"
+        if cause is Cause.EXIT_CODE:
+            return f"{subject} failed with {self.end}"
+        if cause in (Cause.BUILD_FAILED, Cause.START_FAILED, Cause.DEPENDENCY_FAILED):
+            return f"{subject}: {self.end}"
+        return f"{subject} failed: {self.end}" if cause or self.end.detail else f"{subject} failed"
