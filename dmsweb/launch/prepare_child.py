@@ -19,7 +19,6 @@ from collections.abc import Callable
 from typing import IO, Any
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.launch.lean_imports import import_libraries_without_unused_parts
 from dmsweb.launch.preparation import PreparationResult
 from dmsweb.launch.processes.forking import serve_fork_requests
 
@@ -37,7 +36,6 @@ def main() -> int:
         from dmsweb import celery  # noqa: F401 - every process of a site needs it
 
         try:
-            import_libraries_without_unused_parts()
             django.setup()
         except Exception:  # noqa: BLE001 - the log gets it
             # The supervisor stops this process once the report is closed, which would cut the traceback off.
