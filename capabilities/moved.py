@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Final, cast
 if TYPE_CHECKING:
     from importlib.abc import Loader
 
+# The last release in which the old names work.
+LAST_RELEASE: Final = "0.7"
 MOVED: Final = {
     "capabilities.chains": "capabilities.token.rules.chains",
     "capabilities.context": "capabilities.anchor.rules.context",
@@ -154,7 +156,8 @@ class _OldModules:
 
     def exec_module(self, module: ModuleType) -> None:
         old = module.__name__
-        warnings.warn(f"{old} is now {MOVED[old]}", DeprecationWarning, stacklevel=2)
+        message = f"{old} is now {MOVED[old]}; {LAST_RELEASE} is the last release with the old name"
+        warnings.warn(message, DeprecationWarning, stacklevel=2)
         # The import system takes what stands here afterwards: both names give one module.
         sys.modules[old] = import_module(MOVED[old])
 

@@ -10,7 +10,7 @@ from operator import attrgetter
 
 import pytest
 
-from capabilities.moved import MOVED
+from capabilities.moved import LAST_RELEASE, MOVED
 from tests.support.require import ROOT
 
 pytestmark = pytest.mark.slow
@@ -22,7 +22,7 @@ with (ROOT / "tests" / "unit" / "documented_names.csv").open(encoding="utf-8") a
 @pytest.mark.parametrize("old", sorted(MOVED))
 def test_a_moved_module_is_the_same_one_under_its_old_name(old):
     sys.modules.pop(old, None)
-    with pytest.warns(DeprecationWarning, match=f"{old} is now {MOVED[old]}"):
+    with pytest.warns(DeprecationWarning, match=f"{old} is now {MOVED[old]}; {LAST_RELEASE} is the last release"):
         found = import_module(old)
     assert found is import_module(MOVED[old])
 
