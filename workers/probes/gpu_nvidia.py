@@ -19,7 +19,7 @@ from node.machine.rules.gpus import NVIDIA, Gpu, GpuTraits
 from node.machine.rules.hardware import GpuUse
 from workers.probes.cgroup import read_kernel_file
 from workers.probes.gpu_driver import DriverError, call_driver
-from workers.probes.screen import is_wsl
+from workers.probes.wsl import is_wsl
 
 VERSION_MISMATCH: Final = 18  # NVML_ERROR_LIB_RM_VERSION_MISMATCH
 NEEDS_RESTART: Final = "the NVIDIA driver was updated, and works only after a restart of the machine"

@@ -17,7 +17,7 @@ from capabilities.rules.full_disk import find_engine_root
 from node.capability.rules.benchmark import Figure
 from node.machine.rules.hardware import HardwareDocument, HardwareFacts, MachineUsage, UsageDocument
 from node.outside import Interface
-from workers.probes import cgroup, cpu, gpu, screen
+from workers.probes import cgroup, cpu, gpu, screen, wsl
 from workers.probes.benchmark import benchmark_machine
 from workers.probes.network import detect_own_address, is_port_busy
 
@@ -67,7 +67,7 @@ class MachineProbe:
             gpus=tuple(use.gpu for use in reading.uses),
             gpu_driver_problem=reading.driver_problem,
             has_screen=screen.has_screen(reading.uses),
-            is_wsl=screen.is_wsl(),
+            is_wsl=wsl.is_wsl(),
             notes=tuple(notes),
         ).document()
 

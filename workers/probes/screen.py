@@ -8,14 +8,10 @@ from node.machine.rules.gpus import get_gpu_root
 from node.machine.rules.hardware import GpuUse
 from workers.probes.cgroup import read_kernel_file
 from workers.probes.gpu_sysfs import SYSFS_VENDORS
+from workers.probes.wsl import is_wsl
 
 # A server's management controller and a virtual machine's adapter always report a screen, so they do not count.
 GPU_VENDOR_IDS = {"0x10de", *SYSFS_VENDORS}
-
-
-def is_wsl() -> bool:
-    """Say whether the GPUs are those of Windows, which WSL2 passes through."""
-    return (get_gpu_root() / "dev/dxg").exists()
 
 
 def has_screen(gpu_uses: Iterable[GpuUse]) -> bool:

@@ -25,7 +25,7 @@ from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
 from deployments.models import Allocation
 from deployments.rules.failures import CRASHES, Cause
 from node.machine.rules.gpu_state import NOT_REPORTED, GpuStatus, make_gpu_key
-from node.machine.rules.gpus import NVIDIA, Gpu, get_gpu_root
+from node.machine.rules.gpus import NVIDIA, Gpu
 from node.machine.rules.hardware import GpuUse, HardwareFacts
 from node.machine.services.gpus import clear_gpu_fault, read_gpu_states, record_gpu_fault
 from node.machine.services.hardware import record_usage_sample, require_machine_probe, require_machine_usage
@@ -33,10 +33,11 @@ from node.machine.services.ledger import find_onboarding
 from node.models import Node
 from node.selectors import read_row_resources
 from workers.executors.base import ExecutorError
-from workers.executors.docker.nvidia import NvidiaDriver, list_device_ids
+from workers.executors.docker.nvidia import list_device_ids
 from workers.executors.docker.self_test import TrialError, find_gpu_problem
 from workers.probes.boot import detect_last_resume
 from workers.probes.cuda_health import run_test_computation
+from workers.probes.wsl import is_wsl
 
 logger = logging.getLogger(__name__)
 # The ends that a dead driver can cause, unlike an exceeded limit.
@@ -186,7 +187,7 @@ def _find_cuda_fault(gpu: Gpu) -> str:
     if not failure.is_driver_fault:
         logger.warning("CUDA cannot be checked on %s: %s", gpu.label, failure.reason)
         return ""
-    if NvidiaDriver.from_root(get_gpu_root()).is_wsl:
+    if is_wsl():
         repair = "`wsl --shutdown` in Windows"
     else:
         repair = "`sudo modprobe -r nvidia_uvm && sudo modprobe nvidia_uvm`"

@@ -244,10 +244,10 @@ def _check_site_sleep(session: Session) -> CheckResult | None:
     """Return whether work keeps this machine awake; None unless it has a screen and its site runs."""
     # Imported here because the other commands need no probes.
     from dmsweb.launch.doctor.sleep import check_sleep_lock
-    from workers.probes import gpu, screen
+    from workers.probes import gpu, screen, wsl
 
     document = control.read_site_status(session.home)
-    if not document["ready"] or session.url or screen.is_wsl() or not screen.has_screen(gpu.list_gpu_uses()):
+    if not document["ready"] or session.url or wsl.is_wsl() or not screen.has_screen(gpu.list_gpu_uses()):
         return None
     with warn_on_refusal(session.output, "it is not known whether work keeps this machine awake"):
         preferences = session.call("/dms/node/preferences/get", {"Node": document["did"]})["Preferences"]

@@ -16,6 +16,7 @@ NAME = "wsl"
 
 def check_wsl(home: Home, root: Path = ROOT) -> list[CheckResult]:
     """Return the results for WSL2, and none on other machines."""
+    # The kernel tells, because these checks also apply without the GPU device that `is_wsl` looks for.
     if "microsoft-standard" not in read_text(root / "proc/sys/kernel/osrelease"):
         return []
     results = [_check_home_and_systemd(home, root), _check_idle_timeout(root), _check_linux_driver(root)]

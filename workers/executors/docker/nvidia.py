@@ -18,6 +18,7 @@ from typing import Final
 from node.machine.rules.gpus import NVIDIA_HOOK, GpuDocument, normalize_pci_address
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.rules.documents import HostConfig
+from workers.probes.wsl import WSL_DEVICE, is_wsl
 
 NVIDIA_DEVICES_VARIABLE: Final = "NVIDIA_VISIBLE_DEVICES"
 CUDA_DEVICES_VARIABLE: Final = "CUDA_VISIBLE_DEVICES"
@@ -34,7 +35,6 @@ PARTS: Final = re.compile(
 _CACHED = re.compile(r"\s*(\S+) \(\S*,(?:x86-64|AArch64)\S*?(?:,[^)]*)?\) => (/\S+)")
 SHARED: Final = ("nvidiactl", "nvidia-uvm", "nvidia-uvm-tools")
 NEEDED: Final = ("nvidiactl", "nvidia-uvm")
-WSL_DEVICE: Final = "dxg"
 WSL_FOLDER: Final = "/usr/lib/wsl"
 HELP: Final = "install nvidia-container-toolkit on the node"
 
@@ -63,7 +63,7 @@ class NvidiaDriver:
     @property
     def is_wsl(self) -> bool:
         """Whether Windows has the cards. One device file then leads to all of them."""
-        return self._has_device(WSL_DEVICE)
+        return is_wsl(self.devices)
 
     def build_passthrough_options(self, gpus: Sequence[GpuDocument]) -> HostConfig:
         """Return the members of HostConfig that hand these GPUs over. ExecutorError says what is missing."""
