@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final
 
 from capabilities.models import Identity
@@ -16,7 +16,7 @@ CHECK: Final = "firewall"
 
 
 def list_firewall_decline_reasons(
-    node: Node, owner: Identity, executors: Iterable[tuple[str, str]], *, sealed: bool
+    node: Node, owner: Identity, executors: Sequence[tuple[str, str]], *, sealed: bool
 ) -> list[Reason]:
     """Return why the node cannot guard work with these executors, each given with its path in the ensemble.
 
@@ -24,6 +24,14 @@ def list_firewall_decline_reasons(
     firewall yet declines nothing, because its executor starts no guarded work before the proof.
     """
     status = get_firewall_status(node)
+    for name, path in executors:
+        abilities = get_abilities(name)
+        bypasses_firewall = abilities.accepts_connections and not abilities.is_behind_firewall
+        if bypasses_firewall and (
+            sealed or (not status.waived and resolve_owner_egress(node, owner).guarded)
+        ):
+            message = f"the firewall cannot guard the executor {name}"
+            return [Reason(CHECK, message, path, hint="use the executor docker")]
     paths = [
         path
         for name, path in executors
