@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import json
 import re
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,9 +16,8 @@ from node.machine.rules.executors import (
     ExecutorAbilities,
     get_abilities,
     list_executor_names,
-    load_installed_executors,
 )
-from tests.support.executor_package import install_executor_package
+from tests.support.executor_package import use_executor_package
 from tests.support.require import ROOT
 from workers.executors.registry import get_executors
 
@@ -31,7 +29,7 @@ class Silent(NullExecutor):
     pass
 
 class Commands(NullExecutor):
-    abilities = ExecutorAbilities(execution_syntax="process", returns_results=True, accepts_connections=True)
+    abilities = ExecutorAbilities(execution_syntax="process", returns_results=True)
 
 class Misspelt(NullExecutor):
     abilities = ExecutorAbilities(execution_syntax="proces")
@@ -52,13 +50,9 @@ CLASSES = {
 
 
 @pytest.fixture
-def installed_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    install_executor_package(tmp_path, PACKAGE, CLASSES)
-    monkeypatch.syspath_prepend(tmp_path)
-    load_installed_executors.cache_clear()
-    yield
-    load_installed_executors.cache_clear()
-    sys.modules.pop("other_executors", None)
+def installed_package(tmp_path: Path) -> Iterator[None]:
+    with use_executor_package(tmp_path, PACKAGE, CLASSES):
+        yield
 
 
 def parse_task(executor: str, execution: dict[str, object], **fields: object) -> EnsembleParseResult:

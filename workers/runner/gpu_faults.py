@@ -187,10 +187,8 @@ def _find_cuda_fault(gpu: Gpu) -> str:
     if not failure.is_driver_fault:
         logger.warning("CUDA cannot be checked on %s: %s", gpu.label, failure.reason)
         return ""
-    if is_wsl():
-        repair = "`wsl --shutdown` in Windows"
-    else:
-        repair = "`sudo modprobe -r nvidia_uvm && sudo modprobe nvidia_uvm`"
+    reload_driver = "`sudo modprobe -r nvidia_uvm && sudo modprobe nvidia_uvm`"
+    repair = "`wsl --shutdown` in Windows" if is_wsl() else reload_driver
     return f"CUDA does not work ({failure.reason}); the machine's owner can run {repair}, or reboot"
 
 

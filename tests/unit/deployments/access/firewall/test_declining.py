@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.placement.bids.rules.request import LATER_FEATURES, RequestedEnsemble
 from deployments.placement.bids.services.bidding import offers
 from deployments.rules.versions import build_desired_allocations
+from node.firewall.decline_reasons import list_firewall_decline_reasons
 from node.firewall.rules.egress import FirewallVerification
 from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule
 from node.models import NodeEvent
+from tests.support import plain_executor
+from tests.support.executor_package import use_executor_package
 from tests.unit.deployments import world
 from tests.unit.deployments.access.firewall.guests import bid, commit, container, site
 
@@ -120,3 +125,18 @@ def test_sandboxes_without_control_groups_are_declined_only_to_other_sites(node)
     ensemble = world.ensemble({"one": world.allocation()})
     assert declined(site("lab"), ensemble) == ["executor"]
     assert declined_to_own(node, ensemble) == []
+
+
+def test_executor_with_a_network_outside_the_firewall_gets_only_unguarded_work(node, tmp_path):
+    def is_declined(owner, *, sealed=False):
+        return bool(list_firewall_decline_reasons(node, owner, [("plain", "executor")], sealed=sealed))
+
+    guest, owner = site("lab"), world.make_owner()
+    record_firewall_verification(node, FirewallVerification(True))
+    source = Path(plain_executor.__file__).read_text()
+    with use_executor_package(tmp_path, source, {"plain": "PlainExecutor"}):
+        assert not is_declined(owner)
+        assert is_declined(owner, sealed=True)
+        assert is_declined(guest)
+        update_firewall_rule(node, "lab", reach="everything", by=owner)
+        assert not is_declined(guest)
