@@ -33,7 +33,7 @@ def here():
         yield made
 
 
-def test_an_account_has_a_did_whose_key_is_sealed(here):
+def test_account_has_a_did_and_its_private_key_is_encrypted(here):
     identity = create_user("carol").identity
     assert encode_did_key(load_identity_signer(identity).public) == identity.did
     sealed = bytes(identity.sealed_key or b"")
@@ -42,7 +42,7 @@ def test_an_account_has_a_did_whose_key_is_sealed(here):
     assert is_root(create_user("dave", admin=True).identity)
 
 
-def test_a_key_sealed_under_another_sites_key_says_so(here, settings, tmp_path):
+def test_key_encrypted_by_another_site_is_refused_with_that_reason(here, settings, tmp_path):
     sealed = custody.seal_secret(b"secret")
     assert custody.unseal_secret(sealed) == b"secret"
     with pytest.raises(Refusal, match="another site key"):
@@ -54,7 +54,7 @@ def test_a_key_sealed_under_another_sites_key_says_so(here, settings, tmp_path):
 
 
 @pytest.mark.parametrize("name", ["person", "", "with space", "x" * 200])
-def test_a_taken_or_bad_name_is_refused(here, name):
+def test_taken_or_invalid_user_name_is_refused(here, name):
     with pytest.raises(Refusal) as caught:
         create_user(name)
     assert caught.value.code == "invalid_request"
@@ -73,7 +73,7 @@ def test_weak_passwords_are_refused_with_every_reason(here):
         get_user_by_name("nobody")
 
 
-def test_a_login_link_works_once_and_not_for_long(here):
+def test_login_link_works_once_and_expires(here):
     secret = create_login_link(here.person.user).rsplit("/", 1)[1]
     assert secret not in LoginLink.objects.get().digest
     assert redeem_login_link(secret) == here.person.user
@@ -87,7 +87,7 @@ def test_a_login_link_works_once_and_not_for_long(here):
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
-def test_of_two_clicks_at_once_one_gets_in(here):
+def test_concurrent_uses_of_a_login_link_log_in_only_once(here):
     secret = create_login_link(here.person.user).rsplit("/", 1)[1]
     start, outcomes = threading.Barrier(4), []
 
@@ -108,7 +108,7 @@ def test_of_two_clicks_at_once_one_gets_in(here):
     assert sorted(outcomes) == ["login_link_spent"] * 3 + ["person"]
 
 
-def test_tokens_belong_to_their_owner(here):
+def test_api_token_can_be_revoked_only_by_its_owner(here):
     create_api_token(here.person.user, "laptop")
     key = ApiToken.objects.get().token_key
     with pytest.raises(Refusal, match="not found"):
@@ -117,7 +117,7 @@ def test_tokens_belong_to_their_owner(here):
     assert not ApiToken.objects.filter(revoked_at=None).exists()
 
 
-def test_a_decision_says_why(here):
+def test_authorization_decision_includes_its_reason(here):
     decision = authorize(here.person, "/dms/cap/anchor")
     assert not decision.allowed
     assert "/dms/cap/anchor" in decision.why

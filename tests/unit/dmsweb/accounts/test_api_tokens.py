@@ -33,7 +33,7 @@ def post(client, path, **body):
     return client.post(f"/api/v1{path}", json.dumps(body), content_type="application/json")
 
 
-def test_a_token_covers_what_was_chosen_and_the_person_holds(people):
+def test_api_token_allows_only_chosen_capabilities_that_its_owner_holds(people):
     deployment = people.deploy("bob")
     client = bearer(create_api_token(people.bob, "ci", capabilities=[STATUS, LIST]))
     assert post(client, STATUS, ID=deployment.pk).status_code == 200
@@ -54,7 +54,7 @@ def test_a_token_covers_what_was_chosen_and_the_person_holds(people):
     assert post(client, STATUS, ID=deployment.pk).status_code == 200
 
 
-def test_a_token_for_one_deployment_knows_no_other(people):
+def test_token_bound_to_one_deployment_cannot_see_others(people):
     one, other = people.deploy("bob"), people.deploy("bob")
     client = bearer(create_api_token(people.bob, "one", deployment=one.pk[:12]))
     assert post(client, STATUS, ID=one.pk).status_code == 200
@@ -70,7 +70,7 @@ def test_a_token_for_one_deployment_knows_no_other(people):
     assert post(client, SHUTDOWN, ID=one.pk).status_code == 200
 
 
-def test_a_narrowed_token_of_an_administrator_is_no_root(people):
+def test_restricted_token_of_an_administrator_has_no_root_rights(people):
     theirs = people.deploy("bob")
     client = bearer(create_api_token(people.alice, "ci", capabilities=["/dms/node/deployment"]))
     assert client.get("/api/v1/me/").json()["root"] is False
@@ -81,7 +81,7 @@ def test_a_narrowed_token_of_an_administrator_is_no_root(people):
     assert post(bound, "/dms/node/deployment/prune").status_code == 403
 
 
-def test_no_token_covers_more_than_its_person_or_the_token_it_was_made_with(people):
+def test_new_token_cannot_exceed_its_owner_or_the_token_that_creates_it(people):
     with pytest.raises(Refusal) as caught:
         create_api_token(people.bob, capabilities=["/dms/node/drain"])
     assert caught.value.members["capability"] == "/dms/node/drain"
@@ -106,7 +106,7 @@ def test_no_token_covers_more_than_its_person_or_the_token_it_was_made_with(peop
     assert post(bearer(create_api_token(people.alice)), NEW, User="bob").status_code == 200
 
 
-def test_revoked_expired_and_shut_out_are_told_apart(people):
+def test_revoked_token_expired_token_and_disabled_account_have_distinct_errors(people):
     def answer(text):
         refused = bearer(text).get("/api/v1/me/")
         assert refused.status_code == 401
@@ -125,7 +125,7 @@ def test_revoked_expired_and_shut_out_are_told_apart(people):
     assert answer("x" * 64) == "not_authenticated"
 
 
-def test_making_one_over_rest_is_audited_without_its_text(people):
+def test_token_creation_over_rest_is_audited_without_the_secret(people):
     client = bearer(create_api_token(people.bob, "first"))
     made = client.post(
         "/api/v1/tokens/", {"name": "ci", "capabilities": [LIST]}, content_type="application/json"
@@ -141,7 +141,7 @@ def test_making_one_over_rest_is_audited_without_its_text(people):
     assert all(text not in json.dumps(entry.request) for entry in entries)
 
 
-def test_the_page_makes_a_narrow_token(people):
+def test_tokens_page_creates_a_restricted_token(people):
     deployment = people.deploy("bob")
     client = people.client("bob")
     assert b"/dms/node/deployment" in client.get("/account/tokens/").content
@@ -159,7 +159,7 @@ def test_the_page_makes_a_narrow_token(people):
     assert b"/dms/node/drain" in refused.content
 
 
-def test_a_narrow_token_gives_nobody_what_it_does_not_let_through(people):
+def test_restricted_token_cannot_grant_capabilities_that_it_lacks(people):
     save_role("host", ["/dms/user", "/dms/node/deployment", "/public"])
     assign_role(people.bob, "host")
     save_role("watch", [STATUS])
@@ -172,7 +172,7 @@ def test_a_narrow_token_gives_nobody_what_it_does_not_let_through(people):
         assert post(client, invite, Role="watch").status_code == 200
 
 
-def test_what_rests_on_a_revoked_token_is_not_held_any_more(people):
+def test_capability_derived_from_a_revoked_token_cannot_be_granted(people):
     bob, charlie = people.identity("bob"), people.identity("charlie")
     delegate_capabilities(bob, charlie.did, [SHUTDOWN], timedelta(days=1))
     assign_role(people.charlie, "viewer")

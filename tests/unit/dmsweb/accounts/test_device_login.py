@@ -29,7 +29,7 @@ def begun(client, name="laptop", challenge=CHALLENGE):
     return answer.status_code, answer.json()
 
 
-def test_a_confirmed_code_gives_a_token_once(people, client):
+def test_confirmed_device_code_yields_an_api_token_once(people, client):
     status, answer = begun(client, "<b>laptop</b>")
     assert (status, answer["Page"]) == (200, "http://testserver/account/device/")
 
@@ -52,7 +52,7 @@ def test_a_confirmed_code_gives_a_token_once(people, client):
     assert bob.post("/account/device/", {"code": typed, "confirm": "yes"}).status_code == 404
 
 
-def test_a_wrong_code_or_challenge_says_what_is_right(people, client):
+def test_invalid_device_code_or_challenge_is_refused_with_a_hint(people, client):
     answer = people.client("bob").post("/account/device/", {"code": "XXXX-XXXX"})
     assert answer.status_code == 404
     assert b"type the code that the command line shows" in answer.content
@@ -60,7 +60,7 @@ def test_a_wrong_code_or_challenge_says_what_is_right(people, client):
     assert (status, "64 hex digits" in problem["detail"]) == (422, True)
 
 
-def test_only_the_first_of_two_confirmations_counts_and_its_token_is_sealed(people):
+def test_only_the_first_confirmation_counts_and_its_token_is_stored_encrypted(people):
     code = start_device_login(CHALLENGE, "laptop", "192.0.2.1")
     first, second = get_pending_device_login(code), get_pending_device_login(code)
     confirm_device_login(first, "the first token")
@@ -70,7 +70,7 @@ def test_only_the_first_of_two_confirmations_counts_and_its_token_is_sealed(peop
     assert claim_device_token(SECRET) == "the first token"
 
 
-def test_logins_end_and_are_bounded(db, monkeypatch):
+def test_pending_device_logins_expire_and_are_limited_in_number(db, monkeypatch):
     monkeypatch.setitem(NUMBERS.__dict__, "device_logins_max", 4)
     code = start_device_login(CHALLENGE, "laptop", "192.0.2.1")
     assert get_pending_device_login(code).name == "laptop"

@@ -33,19 +33,19 @@ def ours(settings, monkeypatch):
     settings.PASSWORD_HASHERS = ["dmsweb.accounts.password.hasher.Hasher"]
 
 
-def test_a_hash_takes_one_core_and_no_less_than_owasp_asks(ours):
+def test_hash_cost_uses_one_core_and_meets_the_owasp_minimum(ours):
     cost = extract_parameters(make_password(PASSWORD).removeprefix("argon2"))
     assert cost.parallelism == 1
     assert cost.memory_cost >= LEAST[cost.time_cost]
 
 
-def test_the_settings_use_it():
+def test_settings_make_the_hasher_the_default():
     from dmsweb import settings
 
     assert settings.PASSWORD_HASHERS[0] == f"{Hasher.__module__}.{Hasher.__name__}"
 
 
-def test_a_hash_of_an_earlier_release_opens_and_is_replaced(ours, people):
+def test_hash_of_an_earlier_release_is_accepted_and_upgraded_at_login(ours, people):
     people.bob.password = Argon2PasswordHasher().encode(PASSWORD, "s" * 22)
     people.bob.save()
     assert "p=8" in people.bob.password
@@ -63,7 +63,7 @@ def process_of(helper: HashProcess) -> subprocess.Popen[bytes]:
     return helper._process
 
 
-def test_hashing_gives_way_to_everything_else(ours):
+def test_hashing_process_runs_at_lower_priority(ours):
     before = os.getpriority(os.PRIO_PROCESS, 0)
     make_password(PASSWORD)
     helper = hasher._get_helper_pool().get()
@@ -74,7 +74,7 @@ def test_hashing_gives_way_to_everything_else(ours):
     assert os.getpgid(process_of(helper).pid) != os.getpgid(0), "Ctrl-C must not reach the helper"
 
 
-def test_no_more_are_hashed_at_once_than_there_are_helpers(ours, monkeypatch):
+def test_hashing_is_refused_when_all_slots_are_busy(ours, monkeypatch):
     encoded = make_password(PASSWORD)
     busy = [hasher._get_helper_pool().get() for _ in range(count_hash_slots())]
     try:
@@ -90,13 +90,13 @@ def test_no_more_are_hashed_at_once_than_there_are_helpers(ours, monkeypatch):
     assert 1 <= count_hash_slots() <= max(1, (os.cpu_count() or 1) // 2)
 
 
-def test_beyond_the_places_nobody_waits(ours, monkeypatch):
+def test_request_beyond_the_hash_queue_limit_is_refused_without_waiting(ours, monkeypatch):
     monkeypatch.setattr(hasher, "_queue_slots", threading.Semaphore(0))
     with pytest.raises(Refusal, match="too many passwords"):
         make_password(PASSWORD)
 
 
-def test_a_helper_that_ended_is_replaced_and_one_that_hangs_is_ended(ours):
+def test_dead_hash_process_is_replaced_and_a_hanging_one_is_killed(ours):
     helper = HashProcess()
     asked = {"secret": PASSWORD, "salt": "s" * 16, "passes": 1, "memory_kib": 64}
     first = helper.send_request(asked, time.monotonic() + 10)
@@ -113,19 +113,19 @@ def test_a_helper_that_ended_is_replaced_and_one_that_hangs_is_ended(ours):
     helper.kill()
 
 
-def test_a_helper_without_work_ends(monkeypatch):
+def test_idle_hash_process_exits(monkeypatch):
     monkeypatch.setattr(hasher, "NUMBERS", replace(NUMBERS, password_helper_idle_s=0.0))
     assert hasher._start_helper_process().wait(10) == 0
 
 
-def test_a_helper_ends_with_whoever_started_it():
+def test_hash_process_exits_with_its_parent():
     helper = hasher._start_helper_process()
     assert helper.stdin is not None
     helper.stdin.close()
     assert helper.wait(10) == 0
 
 
-def test_what_is_hashed_is_what_argon2_says(ours):
+def test_hashes_are_compatible_with_the_argon2_library(ours):
     encoded = make_password(PASSWORD)
     assert PasswordHasher().verify(encoded.removeprefix("argon2"), PASSWORD)
     assert check_password(PASSWORD, encoded)
@@ -133,7 +133,7 @@ def test_what_is_hashed_is_what_argon2_says(ours):
     assert check_password("pässwörd \n\0 ☃", make_password("pässwörd \n\0 ☃"))
 
 
-def test_a_name_nobody_has_costs_one_hash_as_a_wrong_password_does(ours, people, monkeypatch):
+def test_unknown_user_name_costs_one_hash_like_a_wrong_password(ours, people, monkeypatch):
     people.bob.set_password(PASSWORD)
     people.bob.save()
     people.charlie.set_unusable_password()

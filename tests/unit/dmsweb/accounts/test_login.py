@@ -56,13 +56,13 @@ def link(people, **changes):
         ("https://evil.example/", "/"),
     ],
 )
-def test_a_login_leads_on_to_own_pages_alone(people, wanted, leads_to):
+def test_login_redirects_only_to_pages_of_this_site(people, wanted, leads_to):
     client = Client(headers={"host": "testserver:8765"})
     answer = client.post("/login/", {**BOB, "next": wanted})
     assert (answer.status_code, answer["Location"]) == (302, leads_to)
 
 
-def test_an_invitation_makes_one_account_with_its_role(people):
+def test_invitation_creates_one_account_with_its_role(people):
     path = link(people, name="dora")
     page = Client().get(path)
     assert page.status_code == 200
@@ -85,7 +85,7 @@ def test_an_invitation_makes_one_account_with_its_role(people):
     assert not User.objects.filter(username="eve").exists()
 
 
-def test_an_invitation_that_ended_or_is_unknown_says_so(people):
+def test_expired_or_unknown_invitation_shows_an_error_page(people):
     path = link(people)
     PersonInvitation.objects.update(expires_at=timezone.now())
     assert b"ended at" in Client().get(path).content
@@ -95,7 +95,7 @@ def test_an_invitation_that_ended_or_is_unknown_says_so(people):
     assert b'name="password1"' not in closed.content
 
 
-def test_nobody_invites_to_more_than_they_hold(people):
+def test_invitation_cannot_grant_more_rights_than_the_inviter_holds(people):
     save_role("host", ["/dms/user", "/public", "/dms/node/hardware"])
     assign_role(people.bob, "host")
     with pytest.raises(Refusal) as caught:
@@ -110,7 +110,7 @@ def test_nobody_invites_to_more_than_they_hold(people):
     assert not User.objects.filter(username="eve").exists()
 
 
-def test_the_door_invites_into_a_team_and_takes_back(people):
+def test_invitation_behaviors_invite_into_a_team_and_revoke_invitations(people):
     alice = people.identity("alice")
 
     def ask(path, **payload):
@@ -131,7 +131,7 @@ def test_the_door_invites_into_a_team_and_takes_back(people):
     assert b"/invited/" in page.content
 
 
-def test_a_second_factor_stands_between_password_and_pages(people):
+def test_pages_require_the_second_factor_after_the_password(people):
     totp.TOTP.activate(people.bob, "JBSWY3DPEHPK3PXP")
     RecoveryCodes.activate(people.bob)
     client = Client()
@@ -153,7 +153,7 @@ def test_a_second_factor_stands_between_password_and_pages(people):
         assert other.post("/account/2fa/authenticate/", {"code": recovery}).status_code == expected
 
 
-def test_too_many_tries_hear_when_to_come_back(people):
+def test_too_many_login_attempts_get_429_with_retry_after(people):
     client = Client()
     for _ in range(NUMBERS.logins_per_minute_of_address):
         assert client.get("/login/").status_code == 200
@@ -167,7 +167,7 @@ def test_too_many_tries_hear_when_to_come_back(people):
     assert other.post("/login/", {"username": "charlie", "password": PASSWORD}).status_code == 302
 
 
-def test_where_a_hash_finds_no_place_every_page_says_when_to_come_back(people, settings, monkeypatch):
+def test_password_pages_return_429_with_retry_after_when_hashing_is_saturated(people, settings, monkeypatch):
     settings.PASSWORD_HASHERS = ["dmsweb.accounts.password.hasher.Hasher"]
     monkeypatch.setattr(hasher, "_queue_slots", threading.Semaphore(0))
     asked = [
@@ -195,7 +195,7 @@ def test_no_transaction_is_open_while_a_password_is_hashed(people, monkeypatch):
     assert depths == [outside]
 
 
-def test_logins_are_listed_and_all_others_ended(people):
+def test_user_can_list_sessions_and_end_all_others(people):
     first, second = Client(), Client(HTTP_USER_AGENT="other browser")
     for client in (first, second):
         assert client.post("/login/", BOB).status_code == 302
@@ -206,7 +206,7 @@ def test_logins_are_listed_and_all_others_ended(people):
     assert second.get("/").status_code == 302
 
 
-def test_one_login_is_ended_by_its_person_alone(people):
+def test_session_can_be_ended_only_by_its_owner(people):
     first, second, third = (Client(HTTP_USER_AGENT=f"browser {number}") for number in range(3))
     for client in (first, second, third):
         client.post("/login/", BOB)
@@ -221,7 +221,7 @@ def test_one_login_is_ended_by_its_person_alone(people):
     assert [client.get("/").status_code for client in (first, second, third)] == [200, 302, 200]
 
 
-def test_who_came_by_a_link_sets_a_password_before_factors(people):
+def test_user_without_a_password_must_set_one_before_adding_a_second_factor(people):
     people.bob.set_unusable_password()
     people.bob.save()
     client = Client()
@@ -239,13 +239,13 @@ def test_who_came_by_a_link_sets_a_password_before_factors(people):
     assert page.redirect_chain[-1][0] == path
 
 
-def test_the_page_of_addresses_promises_no_notifications(people):
+def test_email_page_does_not_promise_notifications(people):
     page = people.client("bob").get("/account/email/").text
     assert "Your account has no e-mail address" in page
     assert "notifications" not in page
 
 
-def test_a_site_without_mail_does_not_promise_a_letter(people, settings):
+def test_password_reset_page_says_when_the_site_sends_no_email(people, settings):
     assert b"Send the link" in Client().get("/account/password/reset/").content
     settings.EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
     page = Client().get("/account/password/reset/").content
@@ -254,14 +254,14 @@ def test_a_site_without_mail_does_not_promise_a_letter(people, settings):
     assert b"This site sends no e-mail" in Client().get("/account/password/reset/sent/").content
 
 
-def test_an_invitation_says_until_when_and_whose_login_it_replaces(people):
+def test_invitation_page_shows_its_expiry_and_the_logged_in_user(people):
     path = link(people)
     assert b"creates one account and ends <time" in Client().get(path).content
     page = people.client("bob").get(path).content
     assert b"You are logged in as bob" in page
 
 
-def test_a_token_that_is_refused_keeps_what_was_chosen(people):
+def test_refused_token_form_keeps_the_chosen_values(people):
     wrong = {"name": "ci", "capabilities": "/dms/cap", "days": "30"}
     page = people.client("bob").post("/account/tokens/", wrong)
     assert page.status_code == 403
@@ -285,7 +285,7 @@ def test_a_forgotten_password_is_reset_by_mail(people):
     assert (entry.actor, entry.request) == (people.identity("bob").did, {"Done": "reset"})
 
 
-def test_what_a_person_changes_of_their_login_is_in_the_audit_log(people, django_capture_on_commit_callbacks):
+def test_changes_to_own_login_credentials_are_audited(people, django_capture_on_commit_callbacks):
     client = Client()
     client.post("/login/", BOB)
     chosen = "another horse battery"
@@ -325,7 +325,7 @@ def test_what_a_person_changes_of_their_login_is_in_the_audit_log(people, django
         "/account/connections/",
     ],
 )
-def test_the_pages_around_logging_in_keep_the_policy(people, path):
+def test_login_pages_comply_with_the_content_security_policy(people, path):
     assert Client().get(path).status_code == 302
     client = Client()
     client.post("/login/", BOB)
@@ -345,14 +345,14 @@ def test_the_pages_around_logging_in_keep_the_policy(people, path):
     assert b"Login and security" in page.content
 
 
-def test_the_admin_has_no_login_of_its_own(people):
+def test_admin_redirects_to_the_site_login_page(people):
     answer = Client().get("/admin/login/?next=/admin/")
     assert answer.status_code == 302
     assert answer["Location"].startswith("/login/")
     assert people.client("alice").get("/admin/").status_code == 200
 
 
-def test_who_is_shut_out_does_not_get_in(people):
+def test_disabled_user_is_logged_out_and_sees_an_explanation(people):
     from dmsweb.accounts.services import set_user_active
 
     set_user_active(people.bob, active=False)
@@ -362,7 +362,7 @@ def test_who_is_shut_out_does_not_get_in(people):
     assert "can enable it again" in client.get("/account/inactive/").text
 
 
-def test_the_database_alone_gives_no_second_factors(people):
+def test_second_factor_secrets_are_stored_encrypted(people):
     secret = "JBSWY3DPEHPK3PXP"
     app, codes = totp.TOTP.activate(people.bob, secret), RecoveryCodes.activate(people.bob)
     shown = codes.get_unused_codes()
@@ -384,7 +384,7 @@ def test_the_database_alone_gives_no_second_factors(people):
     assert old.get_unused_codes() == shown
 
 
-def test_a_session_remembers_an_invitation_without_its_secret(people):
+def test_session_stores_the_invitation_digest_but_not_its_secret(people):
     path, client = link(people), Client()
     client.get(path)
     kept = str(dict(client.session))
@@ -392,7 +392,7 @@ def test_a_session_remembers_an_invitation_without_its_secret(people):
     assert path.split("/")[-2] not in kept
 
 
-def test_wrong_passwords_count_for_the_account_whatever_port_the_client_names(people):
+def test_failed_logins_count_against_the_account_regardless_of_the_host_header_port(people):
     for port in range(1, 6):
         Client(headers={"host": f"testserver:{port}"}).post("/login/", {**BOB, "password": "wrong"})
     assert Client(headers={"host": "testserver:6"}).post("/login/", BOB).status_code != 302

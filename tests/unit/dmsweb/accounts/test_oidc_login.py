@@ -68,7 +68,7 @@ def connected(people, provider):
     return SocialAccount.objects.create(user=people.bob, provider="oidc", uid=provider.sub)
 
 
-def test_who_is_connected_gets_in(people, provider):
+def test_user_with_a_connected_provider_account_can_log_in(people, provider):
     connected(people, provider)
     client = Client()
     asked = leave(client, provider)
@@ -82,7 +82,7 @@ def test_who_is_connected_gets_in(people, provider):
     assert again.status_code == 403
 
 
-def test_groups_give_roles_and_teams_at_each_login(people, provider, settings):
+def test_provider_groups_set_role_and_teams_at_each_login(people, provider, settings):
     connected(people, provider)
     alice = people.identity("alice")
     create_organisation(alice, "lab")
@@ -148,7 +148,7 @@ def lab(people, provider) -> None:
         ({}, {}, True, LOST),
     ],
 )
-def test_a_role_and_teams_go_only_if_the_provider_says_so(
+def test_role_and_teams_are_removed_only_if_the_provider_reports_the_groups(
     people, provider, lab, settings, claims, userinfo, omits_empty, wanted
 ):
     settings.OIDC_GROUPS = parse_group_rules("staff=operator; staff=lab/vision:deployer")
@@ -159,7 +159,7 @@ def test_a_role_and_teams_go_only_if_the_provider_says_so(
     assert after_login(people, provider) == wanted
 
 
-def test_without_groups_the_rules_for_everybody_only_add(people, provider, lab, settings):
+def test_wildcard_rules_only_add_rights_when_the_provider_sends_no_groups(people, provider, lab, settings):
     assign_role(people.bob, "viewer")
     settings.OIDC_GROUPS = parse_group_rules("guests=viewer; *=deployer")
     assert after_login(people, provider) == ("viewer", {})
@@ -173,7 +173,7 @@ def test_without_groups_the_rules_for_everybody_only_add(people, provider, lab, 
     assert after_login(people, provider) == KEPT
 
 
-def test_groups_are_written_as_the_manual_says():
+def test_group_rules_parse_the_documented_syntax():
     assert parse_group_rules("") == ()
     assert parse_group_rules("*=viewer;") == (GroupRule("*", "viewer"),)
     for wrong in ("staff", "=viewer", "staff=", "staff=a/b/c", "staff=lab/vision:"):
@@ -181,7 +181,7 @@ def test_groups_are_written_as_the_manual_says():
             parse_group_rules(wrong)
 
 
-def test_a_logout_at_the_provider_ends_the_logins_that_follow_from_it(people, provider):
+def test_backchannel_logout_ends_the_matching_sessions(people, provider):
     connected(people, provider)
     own, first, second = people.client("bob"), Client(), Client()
     provider.changed_claims = {"sid": "one"}
@@ -212,14 +212,14 @@ def test_a_logout_at_the_provider_ends_the_logins_that_follow_from_it(people, pr
     assert Client().post("/account/oidc/other/logout/").status_code == 404
 
 
-def test_the_address_adds_nothing_to_what_is_asked(people, provider):
+def test_query_parameters_cannot_alter_the_authorization_request(people, provider):
     asked = leave(Client(), provider, f"{START}?scope=everything&auth_params=nonce%3Dmine%26prompt%3Dnone")
     assert "everything" not in asked["scope"]
     assert "prompt" not in asked
     assert asked["nonce"] != "mine"
 
 
-def test_somebody_new_needs_an_invitation_in_the_same_browser(people, provider):
+def test_new_user_needs_an_invitation_opened_in_the_same_browser(people, provider):
     answer = log_in(Client(), provider)
     assert b"No account here yet" in answer.content
     assert not User.objects.filter(username="paula").exists()
@@ -234,7 +234,7 @@ def test_somebody_new_needs_an_invitation_in_the_same_browser(people, provider):
 
 
 @pytest.mark.parametrize(("offered", "made"), [("dora", "dora"), ("bob", "user"), ("", "user")])
-def test_a_name_that_the_provider_does_not_tell_is_the_invitations(people, provider, offered, made):
+def test_user_name_comes_from_the_invitation_if_the_provider_sends_none(people, provider, offered, made):
     provider.changed_userinfo = {"preferred_username": None}
     client = Client()
     client.get(invite_person(by=people.identity("alice"), role="viewer", name=offered)[1])
@@ -242,7 +242,7 @@ def test_a_name_that_the_provider_does_not_tell_is_the_invitations(people, provi
     assert SocialAccount.objects.get().user.username == made
 
 
-def test_an_invitation_that_cannot_be_given_any_more_makes_no_account(people, provider):
+def test_invitation_that_is_no_longer_valid_creates_no_account(people, provider):
     from dmsweb.accounts.roles import assign_role
 
     save_role("host", ["/dms/user", "/public", "/dms/node/hardware"])
@@ -259,7 +259,7 @@ def test_an_invitation_that_cannot_be_given_any_more_makes_no_account(people, pr
     assert not User.objects.filter(username="paula").exists()
 
 
-def test_the_provider_is_connected_and_disconnected_by_its_owner(people, provider):
+def test_user_can_connect_and_disconnect_the_provider(people, provider):
     client = Client()
     client.post("/login/", {"username": "bob", "password": PASSWORD})
     page = client.get("/account/connections/")
@@ -301,7 +301,7 @@ LIES: list[tuple[dict[str, Any], bytes]] = [
 ]
 
 
-def test_every_lie_is_refused_in_words(people, provider):
+def test_each_invalid_provider_response_is_refused_with_an_explanation(people, provider):
     connected(people, provider)
     honest = {name: getattr(provider, name) for lie, _ in LIES for name in lie}
     for lie, words in LIES:
@@ -330,7 +330,7 @@ def test_a_state_of_another_browser_is_refused_before_the_provider_is_asked(peop
     assert provider.asked == []
 
 
-def test_an_answer_in_the_name_of_another_provider_is_refused(people, provider):
+def test_response_from_a_different_issuer_is_refused(people, provider):
     connected(people, provider)
     client = Client()
     for issuer, status in (("https://evil.example", 403), (provider.url, 302)):
@@ -339,7 +339,7 @@ def test_an_answer_in_the_name_of_another_provider_is_refused(people, provider):
         assert answer.status_code == status
 
 
-def test_a_refusal_of_the_provider_is_told_as_text(people, provider):
+def test_provider_error_is_shown_as_escaped_text(people, provider):
     client = Client()
     asked = leave(client, provider)
     told = {"state": asked["state"], "error": "server_error", "error_description": "<script>no"}
@@ -353,7 +353,7 @@ def test_a_refusal_of_the_provider_is_told_as_text(people, provider):
         assert b"The login through Acme was cancelled" in stopped.content
 
 
-def test_a_provider_that_is_down_is_said(people, settings, provider):
+def test_unreachable_provider_gives_503_with_an_explanation(people, settings, provider):
     client = Client()
     asked = leave(client, provider)
     apps = settings.SOCIALACCOUNT_PROVIDERS["openid_connect"]["APPS"]
@@ -388,6 +388,6 @@ def test_symmetric_and_unsigned_tokens_are_refused():
 
 
 @pytest.mark.parametrize("document", [None, [], {}, {"issuer": 1}])
-def test_a_discovery_document_that_is_none(document):
+def test_invalid_discovery_document_is_rejected(document):
     with pytest.raises(UntrustedProviderError):
         validate_discovery_document(document, "https://id.example")

@@ -72,14 +72,14 @@ def gate_for(application, numbers=QUICK):
     )
 
 
-async def test_they_begin_one_after_the_other(clock):
+async def test_password_checks_start_at_spaced_intervals(clock):
     places = PasswordCheckQueue(replace(NUMBERS, password_checks_per_s=4.0), clock)
     assert [await places.acquire_slot(f"192.0.2.{number}") for number in range(3)] == [0.0, 0.25, 0.5]
     clock.now += 10
     assert await places.acquire_slot("192.0.2.9") == 0.0
 
 
-async def test_no_more_are_inside_than_there_are_places(clock):
+async def test_concurrent_password_checks_are_limited_to_the_slot_count(clock):
     places = PasswordCheckQueue(clock=clock)
     taken = [
         await places.acquire_slot(f"192.0.2.{number}")
@@ -90,7 +90,7 @@ async def test_no_more_are_inside_than_there_are_places(clock):
     assert await places.acquire_slot("198.51.100.1") is not None
 
 
-async def test_who_has_not_tried_finds_a_place_among_many_who_have(clock):
+async def test_new_address_gets_a_slot_despite_many_repeating_addresses(clock):
     places = PasswordCheckQueue(clock=clock)
     crowd = [f"192.0.2.{number}" for number in range(50)]
     leaves: list[float] = []
@@ -110,7 +110,7 @@ async def test_who_has_not_tried_finds_a_place_among_many_who_have(clock):
             leaves.sort()
 
 
-async def test_addresses_that_ignore_refusals_share_a_slow_pace_until_they_pause(clock):
+async def test_addresses_that_ignore_refusals_are_throttled_together_until_they_pause(clock):
     queue = PasswordCheckQueue(clock=clock)
 
     async def flood(seconds):
@@ -152,14 +152,14 @@ async def test_waiting_attempts_of_a_flood_are_dropped_before_their_passwords_ar
     assert [answer["status"] for answer in answers[:4]] == [200, 429, 429, 200]
 
 
-async def test_one_address_alone_does_not_take_all_places(clock):
+async def test_single_address_cannot_take_all_slots(clock):
     places = PasswordCheckQueue(clock=clock)
     taken = [await places.acquire_slot("192.0.2.1") for _ in range(NUMBERS.password_checks_at_once)]
     assert taken.count(None) >= NUMBERS.password_checks_at_once / 2
     assert await places.acquire_slot("192.0.2.2") is not None
 
 
-async def test_two_processes_share_the_pace_and_the_queue(clock):
+async def test_two_processes_share_the_rate_limit_and_the_queue(clock):
     both = [
         PasswordCheckQueue(replace(NUMBERS, password_checks_per_s=4.0, password_checks_at_once=3), clock)
         for _ in range(2)
@@ -168,7 +168,7 @@ async def test_two_processes_share_the_pace_and_the_queue(clock):
     assert waits == [0.0, 0.25, 0.5, 0.75, None, None]
 
 
-def test_the_excess_is_answered_without_asking_anything():
+def test_excess_attempts_get_429_without_reaching_the_application():
     async def run():
         inside = Inside()
         gate = gate_for(inside)
@@ -196,7 +196,7 @@ def test_the_excess_is_answered_without_asking_anything():
     assert b"Log out" not in middleware.render_busy_response()[1]
 
 
-def test_a_login_takes_no_place_before_its_body_has_come():
+def test_login_takes_no_slot_until_its_body_has_arrived():
     async def run():
         inside = Inside()
         inside.go.set()
@@ -215,7 +215,7 @@ def test_a_login_takes_no_place_before_its_body_has_come():
     assert asyncio.run(run()) == (200, 408, 1)
 
 
-def test_the_application_reads_the_body_that_has_come():
+def test_gate_passes_the_buffered_body_to_the_application():
     read = []
 
     async def application(scope, receive, send):
@@ -226,7 +226,7 @@ def test_the_application_reads_the_body_that_has_come():
     assert read == [{"type": "http.request", "body": b"password=x", "more_body": False}]
 
 
-def test_a_place_is_given_back_when_the_application_breaks():
+def test_slot_is_released_when_the_application_raises():
     async def broken(scope, receive, send):
         raise RuntimeError("broken")
 
@@ -239,7 +239,7 @@ def test_a_place_is_given_back_when_the_application_breaks():
     asyncio.run(run())
 
 
-def test_a_refusal_never_comes_early_and_a_login_never_late():
+def test_failed_login_response_is_delayed_but_successful_login_is_not():
     async def took(status, least_s=0.2):
         inside = Inside(status)
         inside.go.set()
@@ -252,7 +252,7 @@ def test_a_refusal_never_comes_early_and_a_login_never_late():
     assert asyncio.run(took(302, 30.0)) < 30.0
 
 
-def test_pages_and_other_posts_pass():
+def test_requests_without_a_password_bypass_the_gate():
     async def run():
         inside = Inside()
         inside.go.set()
@@ -276,18 +276,18 @@ def test_pages_and_other_posts_pass():
         ("invited", ("secret",)),
     ],
 )
-def test_every_way_to_a_hash_is_gated(name, args):
+def test_every_path_that_hashes_a_password_is_gated(name, args):
     assert middleware.is_password_path(reverse(name, args=args))
 
 
 @pytest.mark.parametrize(
     "path", ["/", "/login/link/x", "/account/2fa/authenticate/", "/api/v1/actor/send", "/x/login/"]
 )
-def test_nothing_else_is(path):
+def test_paths_that_hash_no_password_are_not_gated(path):
     assert not middleware.is_password_path(path)
 
 
-def test_the_gate_stands_in_the_sites_application():
+def test_gate_is_installed_in_the_asgi_application():
     from dmsweb.asgi import site
 
     layers = [site.application_mapping["http"]]

@@ -54,7 +54,7 @@ def may(people, name, *paths):
     return [authorize(people.identity(name), path).allowed for path in paths]
 
 
-def test_a_role_counts_at_once_and_the_one_before_it_no_more(people):
+def test_new_role_applies_at_once_and_replaces_the_previous_one(people):
     assert get_role_name(people.identity("bob")) == "deployer"
     assert may(people, "bob", NEW, STATUS, DRAIN) == [True, True, False]
     before = people.bob.identity.holding.token
@@ -66,7 +66,7 @@ def test_a_role_counts_at_once_and_the_one_before_it_no_more(people):
     assert may(people, "bob", NEW, STATUS, DRAIN) == [True, True, True]
 
 
-def test_what_was_handed_on_outlives_its_giver_s_role_until_that_becomes_less(people):
+def test_delegation_survives_role_token_renewal_but_not_a_demotion(people):
     bob = people.identity("bob")
     save_role("on-call", [STATUS])
     assign_role(people.bob, "on-call")
@@ -89,7 +89,7 @@ def test_what_was_handed_on_outlives_its_giver_s_role_until_that_becomes_less(pe
     assert may(people, "bob", STATUS, DRAIN) == [False, True]
 
 
-def test_a_role_of_ones_own_holds_what_every_account_needs_for_itself(people):
+def test_custom_role_includes_the_self_service_capabilities(people):
     save_role("on-call", [STATUS])
     assign_role(people.bob, "on-call")
     client = people.client("bob")
@@ -107,7 +107,7 @@ def test_a_role_of_ones_own_holds_what_every_account_needs_for_itself(people):
     assert b"Create token" not in client.get(reverse("tokens")).content
 
 
-def test_an_administrator_is_a_root_and_the_last_one_stays(people):
+def test_administrator_is_a_root_and_the_last_one_cannot_be_demoted(people):
     with pytest.raises(Refusal) as caught:
         assign_role(people.alice, "viewer")
     assert caught.value.code == "last_administrator"
@@ -122,7 +122,7 @@ def test_an_administrator_is_a_root_and_the_last_one_stays(people):
     assert may(people, "alice", STATUS, NEW) == [True, False]
 
 
-def test_nobody_gives_or_takes_more_than_they_hold(people):
+def test_user_cannot_assign_or_remove_rights_beyond_their_own(people):
     save_role("people", ["/dms/user", "/dms/role", "/public"])
     assign_role(people.bob, "people")
     bob = people.identity("bob")
@@ -164,7 +164,7 @@ def test_changing_a_role_changes_what_its_holders_may_do(people):
         assign_role(people.bob, "nothing")
 
 
-def test_older_accounts_get_what_this_release_adds_once(people):
+def test_existing_accounts_receive_new_role_capabilities_once(people):
     bob = people.identity("bob")
     RoleHolding.objects.filter(identity=bob).delete()
     Token.objects.filter(owner=bob).delete()
@@ -179,13 +179,13 @@ def test_older_accounts_get_what_this_release_adds_once(people):
     assert Token.objects.count() == count
 
 
-def test_what_somebody_revoked_stays_revoked(people):
+def test_reconciling_roles_does_not_restore_a_revoked_token(people):
     revoke_issued_token(people.bob.identity.holding.token)
     assert reconcile_roles() == 0
     assert may(people, "bob", NEW) == [False]
 
 
-def test_with_a_role_s_token_the_former_ones_are_revoked(people):
+def test_revoking_a_role_token_also_revokes_its_predecessors(people):
     save_role("on-call", [STATUS])
     assign_role(people.bob, "on-call")
     assign_role(people.bob, "operator")
@@ -194,7 +194,7 @@ def test_with_a_role_s_token_the_former_ones_are_revoked(people):
     assert may(people, "bob", STATUS, DRAIN) == [False, False]
 
 
-def test_an_operator_sees_what_everybody_runs(people):
+def test_operator_can_see_and_stop_deployments_of_other_users(people):
     deployment = people.deploy("bob")
     path = f"/deployments/{deployment.pk}/"
     assert people.client("charlie").get(path).status_code == 404
@@ -206,7 +206,7 @@ def test_an_operator_sees_what_everybody_runs(people):
     assert deployment.stopping
 
 
-def test_the_doors_to_people_are_audited(people):
+def test_user_management_behaviors_are_audited(people):
     alice = people.identity("alice")
 
     def ask(path, **payload):
@@ -232,7 +232,7 @@ def test_the_doors_to_people_are_audited(people):
     assert caught.value.members["capability"] == "/dms/user/add"
 
 
-def test_a_viewer_is_offered_nothing_that_changes(people):
+def test_viewer_is_not_offered_and_cannot_create_deployments(people):
     assign_role(create_user("vera", "correct horse battery"), "viewer")
     from django.test import Client
 
@@ -248,7 +248,7 @@ def test_a_viewer_is_offered_nothing_that_changes(people):
     assert (answer.status_code, answer.json()["capability"]) == (403, NEW)
 
 
-def test_a_running_site_renews_the_tokens_of_roles_for_ever(people):
+def test_role_tokens_are_renewed_before_they_expire(people):
     holding = RoleHolding.objects.get(identity=people.identity("bob"))
     assert holding.token is not None
     half = timezone.now() + LIFETIME / 2 - timedelta(days=1)

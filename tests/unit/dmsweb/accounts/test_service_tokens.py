@@ -63,21 +63,23 @@ async def scene(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[S
         yield await sync_to_async(Scene)(people, service)
 
 
-async def test_the_service_gets_authorization_and_never_the_token(scene: Scene) -> None:
+async def test_service_receives_the_authorization_header_but_never_the_service_token(scene: Scene) -> None:
     for host in ("127.0.0.1", "shop.localhost"):
         assert (await scene.get(host, Authorization="Bearer its-own")).text == "ok"
         assert b"authorization: Bearer its-own\r\n" in scene.service.heard[-1]
     assert not any(b"dms" in head.lower() for head in scene.service.heard)
 
 
-async def test_a_token_opens_nothing_else(scene: Scene) -> None:
+async def test_service_token_gives_access_to_nothing_but_its_service(scene: Scene) -> None:
     assert (await scene.get(f"{scene.api}.localhost", Accept="text/html")).status_code == 401
     assert (await scene.get(token=scene.made["Key"])).status_code == 401
     assert (await scene.get("unknown.example")).status_code == 400
     assert scene.service.heard == []
 
 
-async def test_an_answer_at_the_address_of_the_site_leaves_nothing_there(scene: Scene) -> None:
+async def test_service_response_on_the_site_origin_is_sandboxed_without_cookies_or_caching(
+    scene: Scene,
+) -> None:
     scene.service.answer = b"HTTP/1.1 204 OK\r\nSet-Cookie: a=1\r\nCache-Control: max-age=99\r\n\r\n"
     there, own = (await scene.get()).headers, (await scene.get("shop.localhost")).headers
     assert (there.get("set-cookie"), there["cache-control"]) == (None, "no-store")
@@ -99,14 +101,14 @@ ENDS = {
 
 
 @pytest.mark.parametrize("how", ENDS)
-async def test_a_token_ends_with_the_right(scene: Scene, how: str) -> None:
+async def test_service_token_stops_working_when_its_creator_loses_access(scene: Scene, how: str) -> None:
     assert (await scene.get()).status_code == 200
     await sync_to_async(ENDS[how])(scene)
     assert {(await scene.get(host)).status_code for host in ("127.0.0.1", "shop.localhost")} <= {401, 403}
 
 
 @pytest.mark.parametrize(("days", "status"), [(0, 200), (30, 401)])
-async def test_a_token_opens_the_next_version_but_no_later_use_of_the_name(
+async def test_service_token_works_for_the_next_version_but_not_for_a_reused_name(
     scene: Scene, days: int, status: int
 ) -> None:
     token = (await sync_to_async(scene.ask)("bob", "new", **WEB))["Token"]

@@ -69,7 +69,7 @@ def bob(people):
     return people.identity("bob")
 
 
-def test_an_administrator_who_is_shut_out_lets_nobody_in_any_more(people, dora):
+def test_disabling_an_administrator_ends_their_rights_invitations_and_login_links(people, dora):
     link = invite_person(by=dora.identity, role="admin")[1]
     create_login_link(dora)
     now = timezone.now()
@@ -86,14 +86,14 @@ def test_an_administrator_who_is_shut_out_lets_nobody_in_any_more(people, dora):
     assert Client().get(link).status_code == 403
 
 
-def test_an_invitation_counts_only_while_whoever_made_it_is_let_in(people, dora):
+def test_invitation_is_invalid_while_its_creator_is_disabled(people, dora):
     link = invite_person(by=dora.identity, role="viewer")[1]
     User.objects.filter(pk=dora.pk).update(is_active=False)
     assert b"is disabled" in Client().get(link).content
     assert PersonInvitation.objects.exists()
 
 
-def test_their_delegations_end_and_their_role_comes_back(people):
+def test_disabling_ends_delegations_and_enabling_restores_the_role(people):
     bob = people.identity("bob")
     services.delegate_capabilities(bob, GUEST, [LIST], timedelta(days=1))
     assert allowed(GUEST, LIST)
@@ -111,14 +111,14 @@ def test_their_delegations_end_and_their_role_comes_back(people):
     assert allowed(GUEST, LIST)
 
 
-def test_what_was_revoked_by_hand_does_not_come_back(people):
+def test_enabling_a_user_does_not_restore_manually_revoked_tokens(people):
     services.revoke_issued_token(people.bob.identity.holding.token)
     set_user_active(people.bob, active=False)
     set_user_active(people.bob, active=True)
     assert not allowed(people.identity("bob").did, LIST)
 
 
-def test_anchors_end_with_whose_right_they_rest_on(people, bob):
+def test_anchors_are_removed_when_the_user_who_added_them_is_disabled(people, bob):
     trust(bob)
     kept = trust(people.identity("alice"))
     assert len(trusted()) == 2
@@ -126,7 +126,7 @@ def test_anchors_end_with_whose_right_they_rest_on(people, bob):
     assert trusted() == {kept}
 
 
-def test_anchors_end_when_the_right_they_rest_on_does(people, bob):
+def test_anchors_are_removed_when_their_creator_loses_the_capability(people, bob):
     lists, _ = trust(bob), trust(bob, DRAIN)
     save_role("trusts", [LIST, "/dms/cap/require"])
     assert trusted() == {lists}
@@ -138,7 +138,7 @@ def test_anchors_end_when_the_right_they_rest_on_does(people, bob):
     assert trusted() == set()
 
 
-def test_anchors_end_with_what_was_handed_on(people, bob):
+def test_anchors_are_removed_when_the_underlying_delegation_ends(people, bob):
     services.delegate_capabilities(bob, GUEST, [LIST, "/dms/cap/require"], timedelta(days=1))
     guest = services.ensure_peer_identity(GUEST)
     trust(guest)
@@ -148,7 +148,7 @@ def test_anchors_end_with_what_was_handed_on(people, bob):
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_anchors_end_with_a_grant_that_runs_out(people):
+def test_anchors_are_removed_when_the_underlying_grant_expires(people):
     charlie = people.identity("charlie")
     services.grant_capabilities(
         people.node.identity, charlie.did, [DRAIN, "/dms/cap/require"], timedelta(days=1)
@@ -161,7 +161,7 @@ def test_anchors_end_with_a_grant_that_runs_out(people):
     assert trusted() == set()
 
 
-def test_a_login_from_before_does_not_come_back(people):
+def test_enabling_a_user_does_not_restore_old_sessions(people):
     client = Client()
     client.post(create_login_link(people.bob))
     assert client.get("/").status_code == 200
@@ -170,7 +170,7 @@ def test_a_login_from_before_does_not_come_back(people):
     assert client.get("/").status_code == 302
 
 
-def test_a_role_given_meanwhile_counts_whatever_became_of_the_one_before(people):
+def test_role_assigned_while_disabled_applies_after_enabling(people):
     services.revoke_issued_token(people.bob.identity.holding.token)
     set_user_active(people.bob, active=False)
     assign_role(people.bob, "operator")
@@ -178,21 +178,21 @@ def test_a_role_given_meanwhile_counts_whatever_became_of_the_one_before(people)
     assert allowed(people.identity("bob").did, DRAIN)
 
 
-def test_a_person_whom_an_earlier_release_shut_out_loses_their_remaining_rights(people, dora):
+def test_user_disabled_by_an_earlier_release_loses_their_remaining_rights(people, dora):
     User.objects.filter(pk__in=[dora.pk, people.bob.pk]).update(is_active=False)
     reconcile_roles()
     assert not allowed(dora.identity.did, "/")
     assert not allowed(people.identity("bob").did, LIST)
 
 
-def test_the_last_administrator_stays_an_administrator(people):
+def test_last_administrator_cannot_be_disabled(people):
     with pytest.raises(Refusal, match="only administrator"):
         set_user_active(people.alice, active=False)
     assert allowed(people.identity("alice").did, "/")
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
-def test_two_administrators_do_not_shut_each_other_out_at_once(people, dora):
+def test_two_administrators_cannot_disable_each_other_concurrently(people, dora):
     writes, outcomes = threading.Event(), []
 
     def tell(execute, sql, *rest):

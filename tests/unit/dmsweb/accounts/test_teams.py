@@ -52,7 +52,7 @@ def shared(people):
     return deployment
 
 
-def test_members_see_it_and_act_as_their_role_says(lab):
+def test_team_members_access_a_shared_deployment_according_to_their_team_role(lab):
     deployment = shared(lab)
     charlie = lab.identity("charlie")
     assert ask(charlie, STATUS, ID=deployment.pk)["Status"]
@@ -72,7 +72,7 @@ def test_members_see_it_and_act_as_their_role_says(lab):
     assert deployment.stopping or deployment.status in {"ShuttingDown", "Completed"}
 
 
-def test_an_invitation_into_a_team_counts_while_its_maker_looks_after_it(lab):
+def test_team_invitation_is_valid_only_while_its_creator_manages_the_team(lab):
     bob = lab.identity("bob")
     links = [invite_person(by=bob, role="viewer", team="lab/vision")[1] for _ in range(2)]
     form = {"name": "eve", "password": "correct horse battery"}
@@ -85,7 +85,7 @@ def test_an_invitation_into_a_team_counts_while_its_maker_looks_after_it(lab):
     assert not User.objects.filter(username="mallory").exists()
 
 
-def test_strangers_and_who_has_left_get_404(lab):
+def test_non_members_and_former_members_get_404(lab):
     from capabilities.services import ensure_user_identity
 
     deployment = shared(lab)
@@ -100,7 +100,7 @@ def test_strangers_and_who_has_left_get_404(lab):
     assert deployment not in visible_to(lab.identity("charlie"))
 
 
-def test_a_team_gives_nothing_that_the_own_role_does_not_hold(lab):
+def test_team_membership_grants_nothing_beyond_the_site_role(lab):
     deployment = shared(lab)
     ask(lab.identity("bob"), "/dms/team/member", Team="lab/vision", User="charlie", Role="deployer")
     assign_role(lab.charlie, "viewer")
@@ -109,7 +109,7 @@ def test_a_team_gives_nothing_that_the_own_role_does_not_hold(lab):
     assert caught.value.members["capability"] == SHUTDOWN
 
 
-def test_only_the_owner_shares_and_removing_the_team_ends_it(lab):
+def test_only_the_owner_can_share_and_deleting_the_team_ends_the_share(lab):
     deployment = shared(lab)
     ask(lab.identity("bob"), "/dms/team/member", Team="lab/vision", User="charlie", Role="deployer")
     with pytest.raises(Refusal, match="only they"):
@@ -123,7 +123,7 @@ def test_only_the_owner_shares_and_removing_the_team_ends_it(lab):
     assert Deployment.objects.filter(owner=lab.identity("bob")).exists()
 
 
-def test_the_organisation_is_changed_by_who_looks_after_it(lab):
+def test_only_its_managers_can_change_an_organisation(lab):
     bob, charlie = lab.identity("bob"), lab.identity("charlie")
     for path, payload in (
         ("/dms/team/new", {"Name": "lab/mine"}),
@@ -149,13 +149,13 @@ def test_the_organisation_is_changed_by_who_looks_after_it(lab):
     assert caught.value.members["capability"] == "/dms/organisation/new"
 
 
-def test_whoever_leaves_the_organisation_leaves_its_teams(lab):
+def test_leaving_an_organisation_removes_its_team_memberships(lab):
     ask(lab.identity("bob"), "/dms/organisation/member", Organisation="lab", User="charlie", Level="")
     assert not TeamMembership.objects.filter(identity=lab.identity("charlie")).exists()
     assert ask(lab.identity("charlie"), "/dms/team/list")["Organisations"] == []
 
 
-def test_lists_ask_no_more_for_a_team(lab):
+def test_team_deployments_add_no_queries_to_lists(lab):
     for _ in range(3):
         shared(lab)
     charlie = lab.client("charlie")
@@ -172,14 +172,14 @@ def test_lists_ask_no_more_for_a_team(lab):
     assert not allocations_visible_to(lab.identity("charlie")).exists()
 
 
-def test_live_groups_of_a_team_are_for_its_members(lab):
+def test_only_team_members_can_subscribe_to_live_updates_of_the_team(lab):
     team = TeamMembership.objects.filter(identity=lab.identity("charlie")).get().team_id
     group = f"team.{team}"
     assert filter_allowed_groups(lab.identity("charlie"), [group]) == [group]
     assert filter_allowed_groups(lab.identity("alice"), [group]) == []
 
 
-def test_the_page_shows_and_changes_teams(lab):
+def test_teams_page_shows_and_changes_teams(lab):
     page = lab.client("bob").get("/teams/")
     assert page.status_code == 200
     assert b"lab/vision" in page.content
@@ -196,7 +196,7 @@ def test_the_page_shows_and_changes_teams(lab):
     assert str(deployment.team) == "lab/vision"
 
 
-def test_who_may_change_nothing_learns_no_names_of_accounts(lab):
+def test_unauthorized_member_changes_do_not_reveal_which_accounts_exist(lab):
     charlie = lab.identity("charlie")
     for path, which in (
         ("organisation", "lab"),
@@ -214,7 +214,7 @@ def test_who_may_change_nothing_learns_no_names_of_accounts(lab):
     assert not TeamMembership.objects.filter(identity=charlie).exists()
 
 
-def test_people_ask_to_join_what_is_open_and_its_owners_answer(lab):
+def test_users_request_to_join_open_organisations_and_owners_decide(lab):
     charlie, bob = lab.identity("charlie"), lab.identity("bob")
     dora = ensure_user_identity(User.objects.get(username="dora"))
     ask(charlie, "/dms/organisation/member", Organisation="lab", User="charlie", Level="")

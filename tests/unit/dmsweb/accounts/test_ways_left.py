@@ -71,9 +71,7 @@ def close(here: House, command: Dms, way: dict[str, Any]) -> None:
             command(*words)
 
 
-def test_a_site_that_a_third_one_lets_in_is_told_apart_from_one_that_is_out(
-    here: House, command: Dms
-) -> None:
+def test_revocation_reports_access_that_remains_through_a_third_site(here: House, command: Dms) -> None:
     sender, number = joined(here)
     granted(here, THIRD, anchored=True)
     # Its own token decides about this message. The other one only comes along.
@@ -89,7 +87,7 @@ def test_a_site_that_a_third_one_lets_in_is_told_apart_from_one_that_is_out(
     assert call(here, "/dms/cap/revoke", ID=number)["Ways"] == []
 
 
-def test_a_token_that_a_trusted_site_could_give_is_named(here: House) -> None:
+def test_revocation_mentions_a_possible_token_from_a_trusted_site(here: House) -> None:
     sender, number = joined(here)
     assert call(here, "/dms/cap/revoke", ID=number)["Ways"] == []
     granted(here, THIRD, anchored=True)
@@ -98,7 +96,7 @@ def test_a_token_that_a_trusted_site_could_give_is_named(here: House) -> None:
     assert not check(here, sender.did)["Allowed"]
 
 
-def test_a_token_that_was_shown_counts_once_its_issuer_is_trusted(here: House) -> None:
+def test_presented_token_counts_once_its_issuer_is_trusted(here: House) -> None:
     sender, number = joined(here)
     call(here, "/dms/cap/revoke", ID=number)
     assert not lets_in(here, sender, given(ORG, sender.did))
@@ -107,7 +105,7 @@ def test_a_token_that_was_shown_counts_once_its_issuer_is_trusted(here: House) -
     assert check(here, sender.did)["Allowed"]
 
 
-def test_each_way_of_a_key_has_a_command_that_closes_it(here: House, command: Dms) -> None:
+def test_each_remaining_access_path_has_a_command_that_closes_it(here: House, command: Dms) -> None:
     sender = Sender().trusted()
     number = granted(here, sender.did)[1]
     granted(here, sender.did, WHO)
@@ -124,7 +122,7 @@ def test_each_way_of_a_key_has_a_command_that_closes_it(here: House, command: Dm
     assert not check(here, sender.did)["Allowed"] and not lets_in(here, sender, *brought)
 
 
-def test_a_removed_anchor_leaves_the_token_of_the_agreement(here: House, command: Dms) -> None:
+def test_removing_an_anchor_reports_the_remaining_agreement_token(here: House, command: Dms) -> None:
     sender = Sender()
     token, number = granted(here, sender.did, anchored=True)
     (way,) = call(here, "/dms/cap/remove", Kind="require", Key=token.key)["Ways"]
@@ -136,7 +134,7 @@ def test_a_removed_anchor_leaves_the_token_of_the_agreement(here: House, command
     assert not lets_in(here, sender)
 
 
-def test_a_block_names_the_keys_that_the_site_lets_in(here: House, command: Dms) -> None:
+def test_blocking_a_site_also_denies_keys_that_it_delegated_to(here: House, command: Dms) -> None:
     sender, friend = joined(here)[0], Sender()
     (way,) = call(here, "/dms/node/peers/block", DID=sender.did)["Ways"]
     passed_on = given(sender.key, friend.did)
@@ -145,7 +143,7 @@ def test_a_block_names_the_keys_that_the_site_lets_in(here: House, command: Dms)
     assert not lets_in(here, friend, passed_on)
 
 
-def test_a_block_on_the_page_of_a_site_names_the_ways_that_stay_open(people) -> None:
+def test_blocking_on_the_site_page_lists_remaining_access_paths(people) -> None:
     other = Other()
     upsert_peer(other.record(), Peer.Via.JOINED)
     grant_capabilities(people.node.identity, other.did, ["/test"], timedelta(days=1))
@@ -157,7 +155,7 @@ def test_a_block_on_the_page_of_a_site_names_the_ways_that_stay_open(people) -> 
     )
 
 
-def test_a_lower_role_names_the_grants_that_go_beyond_it(here: House, command: Dms) -> None:
+def test_demotion_lists_the_grants_that_exceed_the_new_role(here: House, command: Dms) -> None:
     assign_role(here.person.user, "deployer")
     granted(here, here.person.did, "/dms/node/deployment/list")  # a viewer may do that, too
     number = granted(here, here.person.did, "/dms/node/deployment/new")[1]
@@ -168,7 +166,7 @@ def test_a_lower_role_names_the_grants_that_go_beyond_it(here: House, command: D
     )
 
 
-def test_the_grants_of_a_disabled_account_count_neither_at_the_door_nor_in_a_check(here: House) -> None:
+def test_grants_of_a_disabled_account_fail_both_authorization_and_the_check_command(here: House) -> None:
     sender = Sender(key=load_identity_signer(here.person))
     granted(here, sender.did)
     assert check(here, sender.did)["Allowed"] and lets_in(here, sender)
@@ -177,7 +175,7 @@ def test_the_grants_of_a_disabled_account_count_neither_at_the_door_nor_in_a_che
     assert "is disabled" in check(here, sender.did)["Why"]
 
 
-def test_a_revoked_api_token_names_those_that_were_made_with_it(people) -> None:
+def test_revoking_an_api_token_lists_the_tokens_created_with_it(people) -> None:
     def post(text: str, path: str, **body: Any) -> Any:
         return Client().post(
             f"/api/v1{path}", body, "application/json", headers={"authorization": f"Bearer {text}"}
@@ -194,7 +192,7 @@ def test_a_revoked_api_token_names_those_that_were_made_with_it(people) -> None:
     assert post(third["Token"], "/dms/token/list").status_code == 401
 
 
-def test_only_a_root_learns_of_the_tokens_of_others(here: House) -> None:
+def test_only_a_root_sees_remaining_tokens_of_other_users(here: House) -> None:
     friend = Sender().did
     granted(here, here.person.did, "/test", "/dms/cap/revoke")
     granted(here, friend)
@@ -206,7 +204,7 @@ def test_only_a_root_learns_of_the_tokens_of_others(here: House) -> None:
     assert len(call(here, "/dms/cap/revoke", Key=key)["Ways"]) == 1
 
 
-def test_what_senders_show_takes_bounded_room(here: House) -> None:
+def test_storage_of_presented_tokens_is_bounded(here: House) -> None:
     stranger, (site, _) = Sender(), joined(here)
     assert not lets_in(here, stranger, given(ORG, stranger.did))
     assert not ShownToken.objects.exists()

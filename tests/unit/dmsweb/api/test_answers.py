@@ -53,7 +53,7 @@ def bare(schema: dict[str, Any], place: str, seen: set[str]) -> Iterator[str]:
         yield place
 
 
-def test_each_answer_names_its_members():
+def test_each_response_schema_declares_its_fields():
     seen: set[str] = set()
     found = {
         place
@@ -76,11 +76,11 @@ class Drawn(Message):
     last: Shaped[Point] | None = None
 
 
-def test_a_shape_refuses_and_drops_no_member():
+def test_response_model_accepts_and_keeps_every_field():
     given = {"points": [{"x": "1", "later": None}, {}], "last": {"y": [1]}}
     assert Drawn.model_validate(given).wire() == given
 
 
-def test_a_shape_is_still_an_object():
+def test_response_model_rejects_a_value_that_is_not_an_object():
     with pytest.raises(ValidationError):
         Drawn.model_validate({"points": ["x"]})

@@ -31,12 +31,12 @@ def post(client, verb, envelope):
     return client.post(f"/api/v1/actor/{verb}", envelope.to_json(), content_type="application/json")
 
 
-def test_the_handle_is_the_nodes_own(here, client):
+def test_handle_endpoint_returns_the_node_handle_without_login(here, client):
     assert client.get("/api/v1/actor/handle").json() == here.handle.document()
     assert Client().get("/api/v1/actor/handle").json() == here.handle.document()
 
 
-def test_send_delivers(here, client):
+def test_send_delivers_an_authorized_envelope_and_refuses_others(here, client):
     answer = post(
         client, "send", Sender().trusted().message(here.handle, "/test/echo", {"Text": "x"}, cont="")
     )
@@ -56,7 +56,7 @@ def test_invoke_answers_with_the_signed_reply(here, client):
     assert content(Envelope.parse(answer.content)) == {"Text": "x"}
 
 
-def test_the_envelopes_sender_is_who_asks_not_the_bearer_of_the_token(here, client):
+def test_envelope_sender_is_authorized_instead_of_the_bearer_token(here, client):
     answer = post(client, "invoke", Sender().message(here.handle, "/test/echo", {"Text": "x"}))
     assert answer.status_code == 200
     document = content(Envelope.parse(answer.content))
@@ -69,7 +69,7 @@ def test_invoke_needs_a_reply_address(here, client):
     assert "no behavior to reply to" in answer.json()["detail"]
 
 
-def test_an_unsigned_or_foreign_envelope_is_a_problem(here, client):
+def test_unsigned_or_misaddressed_envelope_is_refused(here, client):
     stranger = Sender()
     answer = post(client, "invoke", stranger.message(stranger_handle(), "/test/echo"))
     assert answer.status_code == 404
@@ -81,7 +81,7 @@ def test_an_unsigned_or_foreign_envelope_is_a_problem(here, client):
         assert answer.status_code == 400
 
 
-def test_an_answer_that_comes_too_late_is_408(here, client, monkeypatch):
+def test_invoke_timeout_returns_408(here, client, monkeypatch):
     released = threading.Event()
 
     def late(*args, **kwargs):

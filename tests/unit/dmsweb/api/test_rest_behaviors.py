@@ -44,7 +44,7 @@ def post(client, path, body=None, **kwargs):
     return client.post(f"/api/v1{path}", json.dumps(body or {}), content_type="application/json", **kwargs)
 
 
-def test_a_behavior_answers_under_the_names_of_the_reference(root):
+def test_behavior_responses_use_the_field_names_of_the_reference_implementation(root):
     answer = post(root, "/test/echo", {"text": "ab", "Times": 2})
     assert (answer.status_code, answer.json()) == (200, {"Text": "abab"})
     assert (
@@ -66,7 +66,7 @@ def test_every_registered_behavior_is_reachable(root, person):
         assert root.get(f"/api/v1{entry.path}").status_code == 405
 
 
-def test_without_a_token_nobody_gets_in(here):
+def test_request_without_a_token_gets_401(here):
     for client in (
         Client(),
         Client(headers={"authorization": "Bearer nonsense"}),
@@ -95,7 +95,7 @@ def test_a_missing_capability_is_named(person):
     assert answer.json()["capability"] == "/test/echo"
 
 
-def test_wrong_paths_and_verbs_are_told_apart(root, person):
+def test_unknown_path_gives_404_and_wrong_method_gives_405(root, person):
     answer = post(root, "/test/ecko", {})
     assert answer.status_code == 404
     assert "/test/echo" in answer.json()["hint"]
@@ -107,7 +107,7 @@ def test_wrong_paths_and_verbs_are_told_apart(root, person):
     assert Client().get("/api/v1/no/such/thing").status_code == 401
 
 
-def test_bad_bodies_are_refused_in_words(root):
+def test_invalid_request_body_gets_a_problem_document(root):
     for body in (b"{", b"[1]", b'"text"', b"\xff"):
         answer = root.post("/api/v1/test/echo", body, content_type="application/json")
         assert answer.status_code == 400, body
@@ -117,7 +117,7 @@ def test_bad_bodies_are_refused_in_words(root):
     assert "application/json" in answer.json()["hint"]
 
 
-def test_a_fault_of_ours_is_a_problem_with_a_request_id(root):
+def test_internal_error_returns_a_problem_document_with_the_request_id(root):
     answer = post(root, "/test/breaks", {"Text": "a"}, headers={"x-request-id": "abc"})
     assert answer.status_code == 500
     assert answer.json()["request_id"] == "abc"
@@ -156,14 +156,14 @@ def test_every_operation_has_a_summary_and_a_described_topic():
     assert len({one["operationId"] for one in operations}) == len(operations)
 
 
-def test_a_request_gets_the_committed_document_with_the_cookie_of_its_site(root, settings):
+def test_served_openapi_document_is_the_committed_one_with_the_site_cookie_name(root, settings):
     settings.SESSION_COOKIE_NAME = "dms_session_9000"
     served = root.get("/api/schema/", headers={"accept": "application/json"}).json()
     assert served["components"]["securitySchemes"]["cookieAuth"]["name"] == "dms_session_9000"
     assert served["paths"] == json.loads(COMMITTED.read_text())["paths"]
 
 
-def test_only_the_page_with_the_viewer_has_a_looser_policy(root):
+def test_only_the_api_docs_page_has_a_looser_content_security_policy(root):
     docs = root.get("/api/docs/")
     assert docs.status_code == 200
     assert "style-src 'self' 'unsafe-inline'" in docs.headers["Content-Security-Policy"]
@@ -172,7 +172,7 @@ def test_only_the_page_with_the_viewer_has_a_looser_policy(root):
     assert "unsafe" not in root.get("/api/v1/me/").headers["Content-Security-Policy"]
 
 
-async def test_a_body_beyond_the_bound_is_answered_413_without_being_read():
+async def test_oversized_body_gets_413_without_being_read():
     most = NUMBERS.request_max_bytes
     seen = []
 

@@ -29,7 +29,7 @@ def upload_folder(people: People, folder: Path, files: dict[str, str]) -> str:
     return store.commit_bundle(scan_into_bundle(folder, lambda _, data: store.add(data)).digest).digest
 
 
-def test_compose_file_reads_its_upload(people: People, tmp_path: Path) -> None:
+def test_compose_file_can_refer_to_files_of_its_upload(people: People, tmp_path: Path) -> None:
     (tmp_path / "current").symlink_to("conf")
     files = {".env": "RATE=0.1\nCOMPOSE_PROFILES=gpu", "conf/a": "A", "conf/b": "B", "conf2/c": "C"}
     files |= {"app/Dockerfile": "FROM base", "app/.dockerignore": "junk", "app/junk": "J"}
@@ -57,7 +57,7 @@ def test_compose_file_reads_its_upload(people: People, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("with_upload", [False, True])
-def test_compose_file_reads_nothing_of_the_server(
+def test_compose_file_cannot_read_files_of_the_server(
     people: People, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, with_upload: bool
 ) -> None:
     upload = upload_folder(people, tmp_path / "project", {"a": ""}) if with_upload else None
@@ -90,7 +90,7 @@ def test_errors_and_differences_name_the_lines_of_the_compose_file(people: Peopl
 
 
 @pytest.mark.parametrize("name", ["", "My Shop", "Bücher", "商店"])
-def test_the_same_compose_file_changes_nothing(people: People, name: str) -> None:
+def test_resubmitting_the_same_compose_file_changes_nothing(people: People, name: str) -> None:
     bob, compose = (
         Api(people.bob),
         "services: {db: {image: base, volumes: ['data:/data']}}\nvolumes: {data: }",

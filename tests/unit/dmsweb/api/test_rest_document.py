@@ -201,7 +201,7 @@ def test_schema_titles_are_unique() -> None:
     assert [title for title, count in titles.items() if count > 1] == []
 
 
-def test_requests_that_once_failed_the_site_are_answered(judge: Judge, operations: list[Any]) -> None:
+def test_requests_that_once_caused_server_errors_are_handled(judge: Judge, operations: list[Any]) -> None:
     """Generated requests have found these: a huge offset, half of a surrogate pair, and an empty file."""
     for operation in operations:
         keys, (query, body) = judge.keys(operation), described(operation)
@@ -216,7 +216,7 @@ def test_requests_that_once_failed_the_site_are_answered(judge: Judge, operation
 
 
 @pytest.mark.long
-def test_no_member_at_the_edge_of_its_type_fails_the_site(judge: Judge, some_operations: list[Any]) -> None:
+def test_boundary_values_cause_no_server_error(judge: Judge, some_operations: list[Any]) -> None:
     asked = []
     for operation in some_operations:
         keys, (query, body) = judge.keys(operation), described(operation)
@@ -231,7 +231,7 @@ def test_no_member_at_the_edge_of_its_type_fails_the_site(judge: Judge, some_ope
 
 @pytest.mark.long
 @pytest.mark.parametrize("mode", list(GenerationMode))
-def test_no_generated_request_fails_the_site(
+def test_generated_requests_cause_no_server_error(
     judge: Judge, some_operations: list[Any], mode: GenerationMode
 ) -> None:
     # A short search takes fewer operations, not fewer examples: the first examples are the trivial ones.

@@ -31,7 +31,9 @@ def api() -> APIClient:
         ("created_at__gte=yesterday", "created_at__gte", ""),
     ],
 )
-def test_what_cannot_be_is_refused_with_what_could(api: APIClient, query: str, path: str, hint: str) -> None:
+def test_invalid_list_query_is_refused_with_the_valid_choices(
+    api: APIClient, query: str, path: str, hint: str
+) -> None:
     answer = api.get(f"/api/v1/deployments/?{query}")
     assert answer.status_code == 400
     document = answer.json()
@@ -41,11 +43,11 @@ def test_what_cannot_be_is_refused_with_what_could(api: APIClient, query: str, p
 
 
 @pytest.mark.parametrize("query", ["status=Completed", "ordering=-name,status", "ordering=", "status=", ""])
-def test_what_can_be_is_answered(api: APIClient, query: str) -> None:
+def test_valid_list_query_is_accepted(api: APIClient, query: str) -> None:
     assert api.get(f"/api/v1/deployments/?{query}").json() == {"items": [], "total": 0, "next": None}
 
 
-def test_the_documentation_loads_nothing_from_elsewhere(api: APIClient) -> None:
+def test_api_docs_page_loads_no_external_resources(api: APIClient) -> None:
     page = api.get("/api/docs/")
     assert page.status_code == 200
     assert b"https://" not in page.content

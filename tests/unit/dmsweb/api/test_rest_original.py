@@ -85,7 +85,7 @@ def ask(people: People, verb: str, **payload: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("path", REQUESTS)
-def test_a_request_of_the_original_is_taken(path: str) -> None:
+def test_request_of_the_original_implementation_is_accepted(path: str) -> None:
     kind = get_behavior(path).request
     assert isinstance(parse_request(kind, REQUESTS[path], path), kind)
 
@@ -100,7 +100,7 @@ def test_usage_is_included_on_request(people: People, verb: str) -> None:
     assert "Usage" not in ask(people, verb, ID="of-bob")
 
 
-def test_a_list_takes_zero_values_and_numbers_of_states(people: People) -> None:
+def test_list_accepts_zero_values_and_numeric_states(people: People) -> None:
     failed, waiting = people.deploy(status="Failed"), people.deploy()
     assert list(ask(people, "list", **LIST)["Deployments"]) == [waiting.pk, failed.pk]
     assert ask(people, "list", Status=[6, 1])["Deployments"] == {failed.pk: "Failed"}
@@ -112,7 +112,7 @@ def test_a_deployment_is_deleted_by_the_id_of_its_orchestrator(people: People) -
     assert not Deployment.objects.filter(delete_wanted=False).exists()
 
 
-def test_a_guest_is_not_started_without_what_its_request_gives_it() -> None:
+def test_vm_request_with_an_unsupported_field_is_refused() -> None:
     path, _, message = refused(
         "/dms/node/vm/start/custom", {"Execution": EXECUTION | {"Keys": [{"Type": "ssh"}]}}
     )
@@ -137,7 +137,7 @@ def test_a_guest_is_not_started_without_what_its_request_gives_it() -> None:
         ),
     ],
 )
-def test_a_refusal_lists_the_members_of_the_level_that_failed(
+def test_validation_error_lists_the_known_fields_of_the_failing_object(
     path: str, payload: dict[str, Any], place: str, hint: str
 ) -> None:
     assert refused(f"/dms/node/{path}", payload)[:2] == (place, hint)

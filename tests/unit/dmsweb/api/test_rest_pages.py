@@ -26,7 +26,9 @@ def links(page: Any) -> set[str]:
     return set(re.findall(r'href="http://testserver(/api/v1/[^"]*)"', page.text))
 
 
-def test_every_page_that_the_root_leads_to_opens_under_the_policy(people: People, tmp_path: Any) -> None:
+def test_every_page_linked_from_the_api_root_opens_with_the_security_policy(
+    people: People, tmp_path: Any
+) -> None:
     alice, seen, waiting = people.client("alice"), set(), {"/api/v1/"}
     with sealed(tmp_path):
         keys = rows_of_every_kind(people).keys
@@ -44,7 +46,7 @@ def test_every_page_that_the_root_leads_to_opens_under_the_policy(people: People
     assert rows - seen == set()
 
 
-def test_the_menu_leads_to_the_root_and_to_the_reference(people: People) -> None:
+def test_menu_links_to_the_api_root_and_the_api_docs(people: People) -> None:
     page = people.client("bob").get("/").text
     assert 'href="/api/v1/"' in page and 'href="/api/docs/"' in page
 
@@ -59,13 +61,13 @@ def test_programs_get_json_and_problem_documents(people: People, accept: str | N
     assert program.get("/api/v1/deployments/none/")["Content-Type"] == "application/problem+json"
 
 
-def test_a_refusal_is_a_page_for_a_browser(people: People) -> None:
+def test_browser_gets_errors_as_an_html_page(people: People) -> None:
     page = Client().get("/api/v1/deployments/", headers=BROWSER)
     assert (page.status_code, page["Content-Type"]) == (401, "text/html; charset=utf-8")
     assert "/login/?next=%2Fapi%2Fv1%2Fdeployments%2F" in page.text and "urn:dms:problem" in page.text
 
 
-def test_the_text_of_people_stays_text(people: People) -> None:
+def test_user_supplied_text_is_escaped(people: People) -> None:
     text = '"><img src=x onerror=alert(1)>'
     key = people.deploy(reason=text).pk
     Deployment.objects.update(name=text)
@@ -79,7 +81,7 @@ def test_the_text_of_people_stays_text(people: People) -> None:
         assert "<img" not in people.client("bob").get(f"/api/v1/{address}", headers=BROWSER).text, address
 
 
-def test_no_form_or_refusal_of_a_filter_names_the_rows_of_others(people: People) -> None:
+def test_filter_forms_and_errors_do_not_reveal_rows_of_other_users(people: People) -> None:
     hidden = people.deploy("bob").pk
     deployment_advance(hidden)
     charlie = people.client("charlie")
@@ -91,13 +93,13 @@ def test_no_form_or_refusal_of_a_filter_names_the_rows_of_others(people: People)
     assert known.json() == unknown.json() == {"items": [], "total": 0, "next": None}
 
 
-def test_a_search_of_a_page_skips_its_csrf_token(people: People) -> None:
+def test_without_random_words_helper_strips_the_csrf_token(people: People) -> None:
     page = people.client("charlie").get("/api/v1/behaviors/", headers=BROWSER)
     token = str(page.context["csrf_token"])
     assert token in page.text and token not in without_random_words(page.text)
 
 
-def test_a_page_has_the_forms_whose_capabilities_the_viewer_holds(people: People) -> None:
+def test_page_shows_only_forms_that_the_user_has_capabilities_for(people: People) -> None:
     def forms(client: Client, address: str) -> list[str]:
         return [one.title for one in client.get(f"/api/v1/{address}", headers=BROWSER).context["offers"]]
 

@@ -102,7 +102,7 @@ def items(client, path, **query):
     return answer.json()["items"]
 
 
-def test_each_sees_their_own_and_a_root_sees_all(here, people):
+def test_users_list_only_their_own_rows_and_a_root_lists_all(here, people):
     alice, bob, root = (bearer(identity.user) for identity in (people["alice"], people["bob"], here.root))
     for path in ("deployments", "allocations", "events", "bids", "reservations", "ports"):
         own, others = items(alice, f"{path}/"), items(bob, f"{path}/")
@@ -113,7 +113,7 @@ def test_each_sees_their_own_and_a_root_sees_all(here, people):
     assert len(items(alice, "grants/")) == 1
 
 
-def test_chosen_fields_of_a_deployment_cost_fewer_queries(here, people, django_assert_max_num_queries):
+def test_selecting_deployment_fields_costs_fewer_queries(here, people, django_assert_max_num_queries):
     alice = bearer(people["alice"].user)
     path = f"/api/v1/deployments/{Deployment.objects.filter(owner=people['alice'])[0].pk}/"
     with CaptureQueriesContext(connection) as queries:
@@ -127,7 +127,7 @@ def test_chosen_fields_of_a_deployment_cost_fewer_queries(here, people, django_a
     assert bearer(people["bob"].user).get(path, {"fields": "status"}).status_code == 404
 
 
-def test_to_a_stranger_it_does_not_exist(here, people):
+def test_resource_of_another_user_gives_404(here, people):
     alice, bob = bearer(people["alice"].user), bearer(people["bob"].user)
     deployment = Deployment.objects.filter(owner=people["alice"])[0]
     allocation = deployment.allocations.get()
@@ -169,7 +169,7 @@ def test_lists_filter_order_search_and_page(here, people):
     assert bad.json()["errors"][0]["path"] == "status"
 
 
-def test_one_deployment_shows_what_was_asked_for(here, people):
+def test_deployment_detail_includes_the_ensemble_and_events(here, people):
     alice = bearer(people["alice"].user)
     deployment = Deployment.objects.filter(owner=people["alice"])[0]
     shown = alice.get(f"/api/v1/deployments/{deployment.pk}/").json()
@@ -178,7 +178,7 @@ def test_one_deployment_shows_what_was_asked_for(here, people):
     assert items(alice, f"deployments/{deployment.pk}/events/")[0]["text"] == "went on"
 
 
-def test_the_machine_is_shown_to_whoever_may_ask_about_it(here, people):
+def test_node_resources_require_the_matching_capability(here, people):
     alice = bearer(people["alice"].user)
     (node,) = items(alice, "nodes/")
     assert (node["name"], node["did"], node["onboarded"]) == ("here", here.node.identity.did, False)
@@ -191,7 +191,7 @@ def test_the_machine_is_shown_to_whoever_may_ask_about_it(here, people):
 
 
 @pytest.mark.parametrize("path", LISTS)
-def test_a_list_takes_the_same_number_of_queries_however_long(here, people, path):
+def test_list_query_count_is_independent_of_its_length(here, people, path):
     client = bearer(here.root.user)
     client.get(f"/api/v1/{path}/")  # the capability context is read once and kept
     counts = []
@@ -205,7 +205,7 @@ def test_a_list_takes_the_same_number_of_queries_however_long(here, people, path
     assert counts[0] == counts[1] <= 8
 
 
-def test_listed_deployment_has_the_values_of_its_own_resource(here, people):
+def test_listed_deployment_matches_its_detail_resource(here, people):
     client = bearer(here.root.user)
     listed = client.get("/api/v1/deployments/").json()["items"][0]
     single = client.get(f"/api/v1/deployments/{listed['id']}/").json()
@@ -250,7 +250,7 @@ class Lines:
         return ""
 
 
-def test_a_log_is_text(here, people, monkeypatch):
+def test_log_endpoint_returns_plain_text_and_validates_parameters(here, people, monkeypatch):
     source = Lines()
     monkeypatch.setattr(WORKER_INTERFACES, "logs", source)
     alice = bearer(people["alice"].user)
@@ -302,7 +302,7 @@ async def test_a_followed_log_ends_when_its_reader_leaves(monkeypatch):
         await sync_to_async(stack.__exit__)(None, None, None)
 
 
-def test_timelines_are_filtered_and_handed_over_as_files(here, people):
+def test_events_can_be_filtered_and_exported_as_files(here, people):
     alice = bearer(people["alice"].user)
     deployment = Deployment.objects.filter(owner=people["alice"])[0]
     record_timeline_event(deployment, "shutdown", "asked for", actor="did:key:x")

@@ -86,7 +86,7 @@ def test_a_deployment_called_like_an_action_keeps_its_address(people: People, na
     assert bob("delete", f"deployments/bob/{name}/").status_code == 204
 
 
-def test_a_body_cannot_name_another_row_than_the_address(people: People) -> None:
+def test_body_cannot_override_the_id_in_the_url(people: People) -> None:
     one, other = people.deploy(), people.deploy()
     answer = Api(people.bob)("post", f"deployments/{one.pk}/start/", id=other.pk)
     (error,) = answer.json()["errors"]
@@ -104,7 +104,7 @@ def test_a_missing_capability_is_refused_and_recorded_before_the_row_is_looked_u
     assert AuditEntry.objects.filter(path="/dms/node/volume/delete", outcome="refused").count() == 2
 
 
-def test_a_token_that_may_change_but_not_read_gets_no_row(people: People) -> None:
+def test_write_only_token_gets_an_empty_response_body(people: People) -> None:
     ci = Api(people.bob, capabilities=["/dms/node/deployment/new"])
     made = ci("post", "deployments/", ensemble=TASK)
     key = Deployment.objects.get().pk
@@ -142,7 +142,9 @@ def test_a_secret_is_stored_replaced_and_deleted_and_never_shown(people: People)
     assert not Secret.objects.exists()
 
 
-def test_an_administrator_does_not_lose_their_own_secret_for_another_of_its_name(people: People) -> None:
+def test_writing_a_secret_of_another_user_does_not_affect_the_admin_secret_of_that_name(
+    people: People,
+) -> None:
     alice = Api(people.alice)
     alice("post", "secrets/", name="KEY", secret="hers")
     key = Api(people.bob)("post", "secrets/", name="KEY", secret="his").json()["id"]
@@ -177,7 +179,7 @@ def test_a_node_is_renamed_and_drained(people: People) -> None:
     assert alice("delete", f"{address}?force=true").status_code == 409
 
 
-def test_a_person_is_created_and_each_changed_member_has_its_behavior(people: People) -> None:
+def test_user_is_created_and_each_patched_field_invokes_its_behavior(people: People) -> None:
     alice = Api(people.alice)
     made = alice("post", "people/", name="dora.d", role="viewer")
     assert (made.status_code, made["Location"]) == (201, "http://testserver/api/v1/people/dora.d/")
@@ -198,7 +200,7 @@ def test_a_patch_sets_the_team_of_a_deployment_and_null_removes_it(people: Peopl
     assert alice("patch", address, team=None).json()["team"] is None
 
 
-def test_a_patch_without_members_invokes_nothing(people: People) -> None:
+def test_empty_patch_invokes_no_behavior(people: People) -> None:
     address, bob = f"deployments/{people.deploy().pk}/", Api(people.bob)
     before = AuditEntry.objects.count()
     assert (bob("patch", address).json()["result"], AuditEntry.objects.count()) == ({}, before)

@@ -37,7 +37,7 @@ def deploy_on_lost_site(people: People) -> None:
     Part.objects.create(deployment=deployment, site=node.site, epoch=1, lost_at=timezone.now())
 
 
-def test_state_is_the_word_on_the_page(people: People) -> None:
+def test_state_field_matches_the_label_in_the_dashboard(people: People) -> None:
     now, bob = timezone.now(), Api(people.bob)
     people.deploy()
     bob("post", "deployments/", ensemble=JOB, after=[{"name": "of-bob"}])

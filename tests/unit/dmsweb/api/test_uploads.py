@@ -52,7 +52,7 @@ async def taken(blocks: Iterable[bytes]) -> list[bytes]:
     return [chunk async for chunk in read_upload_chunks(body(blocks))]
 
 
-def test_chunks_survive_any_cut() -> None:
+def test_chunk_frames_decode_however_the_stream_is_split() -> None:
     for size in (1_000, 65_536, 1 << 20):
         assert asyncio.run(taken(cut(encode_chunk_frames(PARTS), size))) == PARTS
 
@@ -89,7 +89,7 @@ async def answered(headers: dict[str, str], blocks: Iterable[bytes], path: str =
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
-def test_only_who_may_deploy_may_upload() -> None:
+def test_upload_requires_the_capability_to_add_deployment_files() -> None:
     with house() as here:
         user, reads = here.root.user, ["/dms/node/deployment/logs"]
         allowed, other = (

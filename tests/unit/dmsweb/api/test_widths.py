@@ -47,7 +47,9 @@ def served(widths: BandwidthProbeMiddleware) -> Iterator[tuple[str, BandwidthPro
             thread.join(10)
 
 
-def test_bytes_are_counted_and_everything_else_passes_on(site: tuple[str, BandwidthProbeMiddleware]) -> None:
+def test_bandwidth_endpoint_counts_bytes_and_passes_other_requests_on(
+    site: tuple[str, BandwidthProbeMiddleware],
+) -> None:
     address, _ = site
     assert httpx.post(f"{address}{PATH}", content=b"x" * 70_000).json() == {"bytes": 70_000}
     assert httpx.get(f"{address}{PATH}").text == "elsewhere"
@@ -55,12 +57,12 @@ def test_bytes_are_counted_and_everything_else_passes_on(site: tuple[str, Bandwi
     assert httpx.post(f"{address}{PATH}", content=b"x" * (NUMBERS.request_max_bytes + 1)).status_code == 413
 
 
-def test_a_way_within_the_machine_is_wide(site: tuple[str, BandwidthProbeMiddleware]) -> None:
+def test_loopback_bandwidth_is_measured_as_high(site: tuple[str, BandwidthProbeMiddleware]) -> None:
     # It is as narrow as the machine is busy: what is measured tells of both.
     wait_for(lambda: HttpsTransport().measure_bandwidth_kbps(site[0], 30.0) > 10_000, what="a wide way")
 
 
-def test_a_busy_site_and_one_that_counts_nothing_say_so(
+def test_measuring_a_busy_or_unsupporting_site_raises_unreachable(
     site: tuple[str, BandwidthProbeMiddleware], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     address = site[0]
@@ -75,7 +77,7 @@ def test_a_busy_site_and_one_that_counts_nothing_say_so(
         HttpsTransport().measure_bandwidth_kbps(f"{address}/other", 3.0)
 
 
-def test_a_measurement_that_stops_halfway_gives_its_place_back() -> None:
+def test_stalled_measurement_times_out_and_releases_its_slot() -> None:
     with served(BandwidthProbeMiddleware(elsewhere, within_s=0.1)) as (address, _):
         port = int(address.rpartition(":")[2])
         with socket.create_connection(("127.0.0.1", port), 10) as half:

@@ -64,7 +64,7 @@ def refused(content: bytes, into: Path) -> Refusal:
     return caught.value
 
 
-def test_what_went_in_comes_out(packed: bytes, tmp_path: Path) -> None:
+def test_archive_round_trip_preserves_content_and_permissions(packed: bytes, tmp_path: Path) -> None:
     into = tmp_path / "out"
     into.mkdir()
     manifest = archive.read_backup_archive(io.BytesIO(packed), into)
@@ -77,12 +77,12 @@ def test_what_went_in_comes_out(packed: bytes, tmp_path: Path) -> None:
     assert archive.read_backup_archive(io.BytesIO(packed)) == manifest
 
 
-def test_every_cut_is_noticed(packed: bytes, tmp_path: Path) -> None:
+def test_archive_truncated_at_any_length_is_refused(packed: bytes, tmp_path: Path) -> None:
     for length in (0, 1, 10, 100, len(packed) // 2, len(packed) - 4_000):
         assert refused(packed[:length], tmp_path).code in {"backup_damaged", "not_a_backup"}, length
 
 
-def test_a_changed_byte_is_noticed(packed: bytes, tmp_path: Path) -> None:
+def test_changed_byte_fails_the_checksum(packed: bytes, tmp_path: Path) -> None:
     plain = bytearray(gzip.decompress(packed))
     plain[plain.index(b"\0secret\0") + 1] ^= 1
     assert "checksum" in refused(gzip.compress(bytes(plain)), tmp_path).detail
@@ -102,14 +102,14 @@ def test_a_changed_byte_is_noticed(packed: bytes, tmp_path: Path) -> None:
         "key/./x",
     ],
 )
-def test_names_that_lead_elsewhere_are_refused(name: str, tmp_path: Path) -> None:
+def test_path_traversal_in_entry_names_is_refused(name: str, tmp_path: Path) -> None:
     content = b"x"
     answer = refused(raw(manifest_of({name: entry(content)}), (tarfile.TarInfo(name), content)), tmp_path)
     assert answer.code == "backup_damaged"
     assert not list(tmp_path.iterdir())
 
 
-def test_links_and_strangers_are_refused(tmp_path: Path) -> None:
+def test_links_unlisted_entries_and_missing_entries_are_refused(tmp_path: Path) -> None:
     link = tarfile.TarInfo("secrets/x")
     link.type, link.linkname = tarfile.SYMTYPE, "/etc/passwd"
     assert (
@@ -120,14 +120,14 @@ def test_links_and_strangers_are_refused(tmp_path: Path) -> None:
     assert "is missing" in refused(raw(manifest_of({"secrets/z": entry(b"z")})), tmp_path).detail
 
 
-def test_what_is_no_backup_or_of_another_format_says_so(tmp_path: Path) -> None:
+def test_non_backup_file_or_unknown_format_is_refused(tmp_path: Path) -> None:
     assert refused(b"hello", tmp_path).code == "backup_damaged"
     assert refused(raw((tarfile.TarInfo("x"), b"x")), tmp_path).code == "not_a_backup"
     assert refused(raw(manifest_of({}, format=99)), tmp_path).code == "backup_newer"
     assert refused(raw((tarfile.TarInfo(archive.MANIFEST), b"[1]")), tmp_path).code == "backup_damaged"
 
 
-def test_too_little_room_is_said_before_anything_is_written(tmp_path: Path) -> None:
+def test_insufficient_disk_space_is_refused_before_anything_is_written(tmp_path: Path) -> None:
     huge = {"db/dms.sqlite3": {"size": 1 << 60, "sha256": ""}}
     assert refused(raw(manifest_of(huge)), tmp_path).code == "insufficient_disk"
     assert not list(tmp_path.iterdir())

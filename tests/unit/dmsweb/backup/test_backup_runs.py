@@ -42,7 +42,7 @@ def told():
     return list(Notice.objects.order_by("pk").values_list("to__user__username", "title"))
 
 
-def test_a_backup_is_asked_for_once_for_its_time(row):
+def test_scheduled_backup_is_requested_once_when_due(row):
     request_due_backup_runs(DUE - timedelta(seconds=1))
     assert kinds() == []
     request_due_backup_runs(DUE)
@@ -64,14 +64,14 @@ def test_a_clock_that_was_years_ahead_does_not_stop_backups_and_proofs(row):
     assert (kinds(), row.backup_at, row.proof_at) == ([], DUE + DAY, DUE + 7 * DAY)
 
 
-def test_failures_in_a_row_are_one_notice_for_operators_without_the_faults(row):
+def test_consecutive_failures_send_operators_one_notice_without_error_details(row):
     for faults in (["hidden"], ["hidden"], [], ["hidden"]):
         finish_backup_run(request_backup_run("backup"), "1 volume could not be saved", faults)
     assert told() == [("alice", "The backup failed")] * 2
     assert set(Notice.objects.values_list("text", "path")) == {("1 volume could not be saved.", "/backups/")}
 
 
-def test_a_backup_that_hangs_is_overdue_in_a_notice_and_for_the_doctor(row, people):
+def test_hanging_backup_is_reported_as_overdue_by_notice_and_doctor(row, people):
     BackupRepository.objects.update(backup_at=None)
     request_backup_run("backup")
     BackupRun.objects.update(created_at=timezone.now() - DAY)
@@ -94,7 +94,7 @@ def test_a_run_that_kills_its_worker_is_given_up_but_restarts_do_not_count(row):
     assert run.state == "failed" and "killed 3 times" in run.faults
 
 
-def test_rows_are_learnt_from_the_tags_of_this_sites_finished_snapshots(row, people):
+def test_snapshot_rows_are_synced_from_tags_of_finished_snapshots_of_this_site(row, people):
     now, bob = timezone.now(), people.identity("bob")
     volume = Volume.objects.create(
         node=people.node, owner=bob, folder="f", name="data", created_at=now - 5 * DAY
@@ -114,7 +114,7 @@ def test_rows_are_learnt_from_the_tags_of_this_sites_finished_snapshots(row, peo
     assert expire_snapshots(row, listed, now=now) == ["c" * 64]
 
 
-def test_a_failure_for_another_cause_is_another_notice(row):
+def test_failure_with_a_different_cause_sends_a_new_notice(row):
     for fault in (
         "db of ann: exit code 1",
         "db of ann: exit code 2",

@@ -51,7 +51,7 @@ def lacks(people, name, tree):
     return ""
 
 
-def test_it_counts_for_who_gives_it_and_for_nobody_else(people):
+def test_allowance_applies_by_default_only_to_the_user_who_gives_it(people):
     alice = people.identity("alice")
     command = "./dms machines allow host_paths /srv/media:ro --for"
     assert f"ask an administrator of {people.node.name} (alice) to run: {command} bob" in lacks(
@@ -67,7 +67,7 @@ def test_it_counts_for_who_gives_it_and_for_nobody_else(people):
     assert plan_placement(owner=people.identity("charlie"), node=people.node, ensemble=mounting()).placeable
 
 
-def test_a_team_has_it_as_long_as_somebody_is_in_it(people):
+def test_team_allowance_applies_only_to_team_members(people):
     alice, bob = people.identity("alice"), people.identity("bob")
     ask(alice, "/dms/organisation/new", Name="lab")
     ask(alice, "/dms/team/new", Name="lab/vision")
@@ -80,7 +80,7 @@ def test_a_team_has_it_as_long_as_somebody_is_in_it(people):
     assert ask(people.identity("charlie"), LIST)["Allowances"] == []
 
 
-def test_other_sites_have_what_everybody_has(people):
+def test_other_sites_get_only_the_allowances_for_everybody(people):
     site = Identity.objects.create(did="did:key:zOther", kind=Identity.Kind.PEER, name="other")
     ensemble, _ = parse_or_refuse(mounting())
     alice = people.identity("alice")
@@ -97,7 +97,7 @@ def test_other_sites_have_what_everybody_has(people):
     assert asked.value.reasons[0].path == "For"
 
 
-def test_what_was_withdrawn_is_refused_at_the_next_start(people):
+def test_withdrawn_allowance_is_refused_at_the_next_start(people):
     alice, bob = people.identity("alice"), people.identity("bob")
     ask(alice, GIVE, Allowance="host_paths", Path="/srv", For=["bob"])
     deployment = world.submit(people.node, bob, mounting("/srv"))
@@ -112,7 +112,7 @@ def test_what_was_withdrawn_is_refused_at_the_next_start(people):
     assert Deployment.objects.get(pk=deployment.pk).owner == bob
 
 
-def test_both_are_in_the_audit_log_and_on_the_timeline(people):
+def test_giving_and_withdrawing_appear_in_the_audit_log_and_timeline(people):
     alice = people.identity("alice")
     for path in (GIVE, GIVE, WITHDRAW):
         ask(alice, path, Allowance="privileged", For=["bob"])
@@ -130,7 +130,7 @@ def test_both_are_in_the_audit_log_and_on_the_timeline(people):
     assert [reason.path for reason in wrong.value.reasons] == ["Allowance", "For", "For"]
 
 
-def test_the_admins_field_is_what_everybody_may(people):
+def test_admin_field_edits_the_allowances_for_everybody(people):
     client, path = people.client("alice"), reverse("admin:node_node_change", args=[people.node.pk])
     ask(people.identity("alice"), GIVE, Allowance="devices")
     Allowance.objects.create(node=people.node, allowance="of_an_earlier_release")
@@ -148,7 +148,7 @@ def test_the_admins_field_is_what_everybody_may(people):
     assert client.get(path).status_code == 200
 
 
-def test_the_page_shows_gives_and_withdraws(people):
+def test_page_lists_gives_and_withdraws_allowances(people):
     path = f"/nodes/{people.node.pk}/?tab=settings"
     alice = people.client("alice")
     assert (
@@ -171,7 +171,7 @@ def test_the_page_shows_gives_and_withdraws(people):
     assert not Allowance.objects.exists()
 
 
-def test_the_command_says_what_it_asks_for(monkeypatch, capsys):
+def test_allow_command_sends_the_matching_requests(monkeypatch, capsys):
     asked = []
     answer = {"Node": "box", "Allowances": [], "Known": {"privileged": "run with every right"}}
 

@@ -59,7 +59,7 @@ def pressed(page):
     return {"allow": lacking.node.pk, f"allow-{lacking.node.pk}": list(lacking.allowances)}
 
 
-def test_the_command_of_a_refusal_gives_all_and_withdraws_all(people, monkeypatch):
+def test_suggested_command_gives_and_withdraws_all_needed_allowances(people, monkeypatch):
     alice, bob, text = people.identity("alice"), people.identity("bob"), translate_compose(FILE).text
     monkeypatch.setattr(Session, "call", lambda session, path, payload: ask(alice, path, **payload))
     with pytest.raises(Refusal, match="needs 4 allowances") as refused:
@@ -80,7 +80,7 @@ def test_one_invalid_allowance_keeps_the_others_from_being_given(people):
     assert (len(refused.value.reasons), stored()) == (2, set())
 
 
-def test_an_empty_word_after_a_path_does_not_allow_all_paths():
+def test_empty_path_argument_does_not_allow_all_paths():
     _, (name, path) = parse_allowance_arguments(["host_paths", "/srv", ""])
     assert parse_allowance(name, path)[1]
 
@@ -96,14 +96,14 @@ PATHS = st.text("ab '$", min_size=1, max_size=3).map(lambda text: f"/dev/{text}x
         min_size=1,
     )
 )
-def test_a_command_gives_what_is_needed_and_no_more(needed):
+def test_suggested_command_gives_only_the_needed_allowances(needed):
     words = shlex.split(AllowanceHint(whom="").format_command(needed))[3:]
     found = {parse_allowance(name, path)[0] for name, path in parse_allowance_arguments(words)}
     assert found <= set(needed)
     assert all(has_allowance(found, one) for one in needed)
 
 
-def test_the_differences_of_a_file_name_one_command_for_what_is_still_missing():
+def test_compose_warnings_suggest_one_command_for_the_missing_allowances():
     notes = merge_allowance_notes(
         translate_compose(FILE), {"devices /dev/dri", "host_paths /srv/b"}
     ).not_carried
@@ -111,7 +111,7 @@ def test_the_differences_of_a_file_name_one_command_for_what_is_still_missing():
     assert hint.endswith("./dms machines allow docker_socket host_paths '/srv/my files'")
 
 
-def test_the_button_of_the_editor_gives_all_and_deploys(people):
+def test_editor_button_gives_all_allowances_and_deploys(people):
     path, alice = reverse("deployment-new"), people.client("alice")
     button = pressed(alice.post(path, {"source": FILE}))
     assert 'name="allow"' not in people.client("bob").post(path, {"source": FILE}).content.decode()
@@ -121,14 +121,14 @@ def test_the_button_of_the_editor_gives_all_and_deploys(people):
     assert stored() == {(one, "alice") for one in NEEDED}
 
 
-def test_the_button_below_a_plan_deploys_nothing(people):
+def test_allow_button_below_a_plan_does_not_deploy(people):
     path, alice = reverse("deployment-new"), people.client("alice")
     button = pressed(alice.post(path, {"source": FILE, "plan": "1"}))
     assert alice.post(path, {"source": FILE, "planned": "1"} | button).context["plan"]["placeable"]
     assert not Deployment.objects.exists()
 
 
-def test_the_button_of_a_next_version_gives_all_and_reviews(people):
+def test_allow_button_for_a_new_version_gives_all_allowances_and_shows_the_review(people):
     first = translate_compose("services: {hub: {image: hub}}").text
     row = world.submit(people.node, people.identity("alice"), first)
     path, alice = reverse("deployment-change", args=[row.pk]), people.client("alice")
@@ -137,7 +137,7 @@ def test_the_button_of_a_next_version_gives_all_and_reviews(people):
     assert stored() == {(one, "alice") for one in NEEDED}
 
 
-def test_the_button_of_a_failed_deployment_starts_it_again(people, monkeypatch):
+def test_allow_button_of_a_failed_deployment_restarts_it(people, monkeypatch):
     # With other nodes to ask, the refusal comes from the bids.
     monkeypatch.setattr("deployments.submission.gate.may_run_elsewhere", lambda owner, config: True)
     row = world.submit(people.node, people.identity("bob"), translate_compose(FILE).text)

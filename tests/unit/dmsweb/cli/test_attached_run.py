@@ -108,7 +108,7 @@ def test_only_hangup_leaves_a_long_job_running(
     assert (code, "shutdown" in site.calls, ATTACH in errors) == (128 + number, stops, not stops)
 
 
-def test_attach_command_keeps_the_place_of_the_results(start: Start, tmp_path: Path) -> None:
+def test_suggested_attach_command_keeps_the_results_option(start: Start, tmp_path: Path) -> None:
     process = start("run", "--results", "out:my model", "alpine", "true")
     assert read_line(process.stdout) == "first"
     process.send_signal(signal.SIGHUP)

@@ -30,7 +30,7 @@ def spread(people: Any, monkeypatch: pytest.MonkeyPatch) -> Spread:
     return made
 
 
-def test_bids_of_one_deployment_with_sites_costs_and_reasons(spread: Spread, capsys: Any) -> None:
+def test_get_bids_shows_sites_costs_and_reasons_of_one_deployment(spread: Spread, capsys: Any) -> None:
     lists.get.main(["bids", "wide"], standalone_mode=False)
     text = capsys.readouterr().out
     for words in (
@@ -51,27 +51,27 @@ def test_bids_of_one_deployment_with_sites_costs_and_reasons(spread: Spread, cap
         lists.get.main(["nodes", "wide"], standalone_mode=False)
 
 
-def test_allocations_say_their_node_and_site(spread: Spread, capsys: Any) -> None:
+def test_allocation_list_shows_node_and_site(spread: Spread, capsys: Any) -> None:
     lists.get.main(["allocations", "wide"], standalone_mode=False)
     line = next(line for line in capsys.readouterr().out.splitlines() if line.startswith("db"))
     assert "rack-7" in line and "lab" in line
 
 
-def test_deployments_say_their_owner_and_what_they_need(spread: Spread, people: Any, capsys: Any) -> None:
+def test_deployment_list_shows_owner_and_resources(spread: Spread, people: Any, capsys: Any) -> None:
     people.deploy()
     lists.get.main(["deployments"], standalone_mode=False)
     line = next(line for line in capsys.readouterr().out.splitlines() if "of-bob" in line)
     assert re.search(r" bob +0\.5 +256 MiB", line)
 
 
-def test_show_has_the_shares_of_other_sites(spread: Spread, capsys: Any) -> None:
+def test_show_includes_the_parts_that_run_on_other_sites(spread: Spread, capsys: Any) -> None:
     show.show.main(["wide"], standalone_mode=False)
     text = capsys.readouterr().out
     for words in ("rack-7 of lab", "In use", "no route to it"):
         assert words in text
 
 
-def test_a_plan_says_site_cost_and_why(people: Any, monkeypatch: pytest.MonkeyPatch, capsys: Any) -> None:
+def test_plan_shows_site_cost_and_reason(people: Any, monkeypatch: pytest.MonkeyPatch, capsys: Any) -> None:
     amount = {"cpu_cores": 1.0, "ram_bytes": 1 << 30, "disk_bytes": 1 << 30, "gpus": []}
     placed = {
         "subject": "back",
@@ -95,7 +95,7 @@ def test_a_plan_says_site_cost_and_why(people: Any, monkeypatch: pytest.MonkeyPa
         assert words in line
 
 
-def test_reasons_say_their_numbers_once() -> None:
+def test_reason_text_does_not_repeat_its_numbers() -> None:
     assert (
         format_reason_sentence({"message": "2 wanted, 1 free", "needed": "2", "available": "1"})
         == "2 wanted, 1 free"

@@ -45,7 +45,7 @@ def dms(command: Dms, monkeypatch: pytest.MonkeyPatch) -> Iterator[Dms]:
         get_keystore_path(name).unlink()
 
 
-def test_what_a_context_revokes_counts_nowhere_any_more(dms: Dms) -> None:
+def test_token_revoked_by_a_context_is_denied_locally_and_announced_to_other_sites(dms: Dms) -> None:
     org, me = (dms("key", "did", name)["did"] for name in ("org", "me"))
     dms("cap", "anchor", "--root", org)
     Peer.objects.create(did=encode_did_key(PrivateKey.generate().public), name="there")
@@ -74,7 +74,7 @@ def old(row: Token) -> Token:
     return Token.objects.get(pk=row.pk)
 
 
-def test_what_contexts_grant_is_listed_told_and_renewed_and_lets_nobody_in_here(dms: Dms) -> None:
+def test_context_grants_are_listed_and_renewed_but_give_no_access_to_this_site(dms: Dms) -> None:
     org, me = (dms("key", "did", name)["did"] for name in ("org", "me"))
     given = {"tok": dms("cap", "grant", "-c", "org", me, "/dms", "--days", "300")["tok"]}
     dms("cap", "anchor", "-c", "me", "--provide", json.dumps(given))
@@ -103,7 +103,7 @@ def test_what_contexts_grant_is_listed_told_and_renewed_and_lets_nobody_in_here(
     assert Signed.parse(rows[0].document).key in get_site_context().anchors.revoked
 
 
-def test_what_is_handed_on_outlasts_nothing_that_it_rests_on(dms: Dms) -> None:
+def test_delegated_token_cannot_be_renewed_beyond_its_parent(dms: Dms) -> None:
     me = dms("key", "did", "me")["did"]
     given = {"tok": dms("cap", "grant", "-c", "org", me, "/dms")["tok"]}
     dms("cap", "anchor", "-c", "me", "--provide", json.dumps(given))
@@ -115,7 +115,7 @@ def test_what_is_handed_on_outlasts_nothing_that_it_rests_on(dms: Dms) -> None:
     dms("cap", "renew", str(handed.pk))
 
 
-def test_a_click_renews_or_says_which_command_does(dms: Dms) -> None:
+def test_renew_button_renews_or_shows_the_command_to_run(dms: Dms) -> None:
     dms("cap", "grant", "-c", "org", FRIEND, PEERS)
     row = Token.objects.get(subject=FRIEND)
     client = Client()
@@ -130,7 +130,7 @@ def test_a_click_renews_or_says_which_command_does(dms: Dms) -> None:
     assert Token.objects.filter(subject=FRIEND).count() == 2
 
 
-def test_rights_go_to_a_site_by_name_only_if_it_came_by_an_invitation(dms: Dms) -> None:
+def test_granting_to_a_site_by_name_requires_that_it_joined_by_invitation(dms: Dms) -> None:
     site = Peer.objects.create(did=FRIEND, name="lab", via=Peer.Via.HELLO)
     for words in (("grant", "lab", PEERS), ("delegate", "lab", PEERS), ("anchor", "--root", "lab")):
         assert "without an invitation" in dms("cap", *words, code=1)["detail"]

@@ -110,7 +110,7 @@ def ask(url, home, *, local=False):
 
 
 @pytest.mark.parametrize("variable", ["http_proxy", "HTTP_PROXY", "ALL_PROXY"])
-def test_only_another_site_is_asked_through_the_proxy(server, home, monkeypatch, variable):
+def test_proxy_is_used_only_for_remote_sites(server, home, monkeypatch, variable):
     with serving() as proxy:
         monkeypatch.setenv(variable, f"a:b%40@127.0.0.1:{proxy.server_port}")
         answer = ask(server.url, home)
@@ -143,7 +143,7 @@ def test_dead_proxy_is_named_without_its_password(home, monkeypatch, contact, sc
 
 
 @pytest.mark.parametrize("contact", [ask, open_websocket])
-def test_proxy_that_refuses_a_tunnel_is_named(server, home, monkeypatch, contact):
+def test_refused_proxy_tunnel_error_names_the_proxy(server, home, monkeypatch, contact):
     monkeypatch.setenv("https_proxy", server.url)
     with pytest.raises(Refusal, match=f"the proxy {server.url} failed.*407"):
         contact(server.url.replace("http", "https"), home)
@@ -153,7 +153,7 @@ def test_proxy_that_refuses_a_tunnel_is_named(server, home, monkeypatch, contact
     ("path", "code"),
     [("/status/407", "unreachable"), ("/status/502", "refused"), ("/drop", "connection_lost")],
 )
-def test_failure_behind_a_proxy_names_it(server, home, monkeypatch, path, code):
+def test_failure_behind_a_proxy_has_the_expected_error_code(server, home, monkeypatch, path, code):
     monkeypatch.setenv("http_proxy", server.url)
     client = Transport(server.url, "token", False, home)
     with client.http, pytest.raises(Refusal, match=f"the proxy {server.url}") as raised:
@@ -169,7 +169,7 @@ def test_failure_behind_a_proxy_names_it(server, home, monkeypatch, path, code):
         ("SSL_CERT_FILE", "/missing/authorities.pem"),
     ],
 )
-def test_unusable_variable_is_named(server, home, monkeypatch, variable, value):
+def test_invalid_proxy_variable_is_named_in_the_error(server, home, monkeypatch, variable, value):
     monkeypatch.setenv(variable, value)
     with pytest.raises(Refusal, match=variable) as raised:
         ask(server.url.replace("http", "https"), home)
@@ -177,7 +177,7 @@ def test_unusable_variable_is_named(server, home, monkeypatch, variable, value):
 
 
 @pytest.mark.parametrize("contact", [ask, open_websocket])
-def test_unknown_host_name_is_named(server, home, monkeypatch, contact):
+def test_unresolvable_host_name_is_explained(server, home, monkeypatch, contact):
     def fail_lookup(*arguments):
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -186,7 +186,7 @@ def test_unknown_host_name_is_named(server, home, monkeypatch, contact):
         contact(server.url, home)
 
 
-def test_wrong_scheme_is_named(server, home):
+def test_https_to_a_plain_http_server_is_explained(server, home):
     with pytest.raises(Refusal, match="does not answer with TLS"):
         ask(server.url.replace("http", "https"), home)
     client = Transport(server.url, "token", False, home)
@@ -194,14 +194,14 @@ def test_wrong_scheme_is_named(server, home):
         client.get("/status/301")
 
 
-def test_the_own_site_must_show_the_certificate_of_the_home(home, tmp_path):
+def test_local_site_must_present_the_certificate_stored_in_its_home(home, tmp_path):
     with serving(home) as server:
         assert ask(server.url, home, local=True)["path"] == "/api/v1/x"
         with pytest.raises(Refusal, match="no site runs"):
             ask(server.url, certified(tmp_path / "other"), local=True)
 
 
-def test_another_site_needs_a_trusted_certificate(home):
+def test_remote_site_needs_a_trusted_certificate(home):
     with (
         serving(home) as server,
         pytest.raises(Refusal, match="is not trusted: self.signed"),
@@ -209,7 +209,7 @@ def test_another_site_needs_a_trusted_certificate(home):
         ask(server.url, home)
 
 
-def test_a_stream_arrives_at_once_and_says_why_it_broke_off(server, home):
+def test_stream_is_unbuffered_and_reports_why_it_ended_early(server, home):
     client = Transport(server.url, "token", False, home)
     with client.http:
         chunks = client.stream("/cut")
@@ -227,7 +227,7 @@ def test_call_is_not_repeated_at_a_site_that_ignores_idempotency_keys(server, ho
     assert "may have carried out" in raised.value.hint
 
 
-def test_calls_share_a_connection_and_arrive_whole(server, home):
+def test_calls_reuse_one_connection_and_keep_path_and_body_intact(server, home):
     client = Transport(server.url, "token", False, home)
     with client.http:
         first = client.get("/a b", all=True, kind=["x", "ü"], after=None)

@@ -52,7 +52,7 @@ def test_change_of_mode_reloads_the_endpoint(dms, endpoint, django_capture_on_co
     assert endpoint.reloads == 1
 
 
-def test_own_relays_are_no_consent_and_the_environment_overrides_them(dms, monkeypatch):
+def test_custom_relays_do_not_imply_consent_and_the_environment_overrides_them(dms, monkeypatch):
     dms("machines connection --relays https://a.example.org/,https://b.example.org")
     settings = load_endpoint_settings()
     assert (settings.mode, settings.relay_urls) == ("", ("https://a.example.org", "https://b.example.org"))
@@ -64,7 +64,7 @@ def test_own_relays_are_no_consent_and_the_environment_overrides_them(dms, monke
 
 
 @pytest.mark.parametrize(("keys", "mode"), [("\n", "anywhere"), ("4\n2\n", "direct")])
-def test_first_pooling_invitation_asks_once(dms, type_at_terminal, keys, mode):
+def test_first_pooling_invitation_asks_for_connection_consent_once(dms, type_at_terminal, keys, mode):
     type_at_terminal(keys)
     output = dms("machines invite --pool --yes")
     for fact in (QUESTION, "third party", "hobby use", "rate-limited", "forward one UDP port"):
@@ -118,7 +118,7 @@ def test_join_asks_for_consent_if_the_link_has_an_endpoint(dms, type_at_terminal
 
 
 @pytest.mark.parametrize("text", ["foo", "https://example.org/", "https://example.org/page#top"])
-def test_join_says_that_other_text_is_no_link(dms, text):
+def test_join_refuses_text_that_is_not_an_invitation_link(dms, text):
     assert "this is not an invitation link" in dms(f"machines join {text}", code=1)
 
 
@@ -154,7 +154,7 @@ def test_list_of_sites_shows_path_and_round_trip_but_no_key(dms, endpoint):
     assert peer.endpoint_key not in dms("machines peers list --json")
 
 
-def test_site_is_offline_only_from_its_goodbye_until_it_is_heard_of(dms, endpoint):
+def test_site_is_offline_only_between_its_goodbye_and_the_next_contact(dms, endpoint):
     def read_state():
         return dms("machines peers list").splitlines()[1].split()[1]
 

@@ -95,7 +95,7 @@ def test_own_machines_sets_the_choice_of_a_team(dms):
     assert not OwnMachinesRule.objects.exists()
 
 
-def test_accept_site_names_the_site_that_it_accepts_or_takes_back(dms):
+def test_accept_site_adds_and_removes_an_accepted_site_by_name(dms):
     did = Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello").did
     dms.person = "bob"
     assert "knows no site 'physics'" in dms("accept-site physics", 1)
@@ -116,13 +116,13 @@ def test_accept_site_names_the_site_that_it_accepts_or_takes_back(dms):
         "run -d --service web",
     ],
 )
-def test_the_option_keeps_a_new_deployment_on_own_machines(dms, line):
+def test_own_machines_option_is_stored_on_a_new_deployment(dms, line):
     Path("compose.yaml").write_text(COMPOSE.replace("${TAG}", "1"))
     dms(f"{line} --own-machines{' true' if line.startswith('run') else ''}")
     assert Deployment.objects.get().machines == "own"
 
 
-def test_apply_stores_the_option_although_the_file_is_the_same(dms):
+def test_apply_stores_own_machines_option_even_if_the_file_is_unchanged(dms):
     dms("apply -f ensemble.json")
     assert Deployment.objects.get().machines == "any"
     for option in ("--own-machines", ""):
@@ -130,7 +130,7 @@ def test_apply_stores_the_option_although_the_file_is_the_same(dms):
         assert Deployment.objects.get().machines == "own"
 
 
-def test_a_plan_with_the_option_says_why_no_other_site_bids(dms):
+def test_plan_with_own_machines_explains_why_no_other_site_bids(dms):
     Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello")
     large = world.allocation(resources={"cpu": {"cores": 64}, "ram": {"size": 1}, "disk": {"size": 1}})
     Path("large.json").write_text(json.dumps(world.ensemble({"one": large})))
@@ -138,7 +138,7 @@ def test_a_plan_with_the_option_says_why_no_other_site_bids(dms):
 
 
 @pytest.mark.parametrize("named", ["", "-p shop"])
-def test_compose_run_takes_the_variables_that_compose_was_given(dms, named):
+def test_compose_run_uses_the_variables_passed_to_compose(dms, named):
     for name, text in (("compose.yaml", COMPOSE), (".env", "TAG=usual"), ("other.env", "TAG=other")):
         Path(name).write_text(text)
     dms("deploy")

@@ -52,7 +52,7 @@ SOME = st.lists(st.sampled_from(OPTIONS), max_size=4)
 
 @seed(36)
 @given(before=SOME, after=SOME, mark=st.booleans(), rest=st.lists(WORDS, max_size=5))
-def test_options_around_the_image_are_ours_and_the_command_stays_whole(before, after, mark, rest) -> None:
+def test_run_parses_options_around_the_image_and_keeps_the_command_intact(before, after, mark, rest) -> None:
     typed = [*(w for one in before for w in one[0]), "image", *(w for one in after for w in one[0])]
     ctx = run_verb.make_context("run", [*typed, *(["--"] if mark else []), "program", *rest])
     assert (ctx.params["words"], get_split_arguments(ctx).command) == (("image",), ["program", *rest])
@@ -62,7 +62,7 @@ def test_options_around_the_image_are_ours_and_the_command_stays_whole(before, a
 
 @seed(36)
 @given(st.lists(st.one_of(WORDS, st.sampled_from(["--name", "--service", "-dp", "x"])), max_size=8))
-def test_any_line_ends_with_its_command(words: list[str]) -> None:
+def test_argument_splitting_always_preserves_the_trailing_command(words: list[str]) -> None:
     command = run_verb.split(click.Context(run_verb), words).command  # type: ignore[attr-defined]
     assert words[len(words) - len(command) :] == command
 
@@ -75,7 +75,7 @@ def test_without_an_image_the_first_word_begins_the_command(options: list[str]) 
 
 @seed(36)
 @given(st.lists(st.lists(st.text("ab ", max_size=90), min_size=8, max_size=8), min_size=1, max_size=4))
-def test_any_list_fits_its_width(rows: list[list[str]]) -> None:
+def test_any_table_is_truncated_to_the_terminal_width(rows: list[list[str]]) -> None:
     cut = fit_rows_to_width([["head"] * 8, *rows], 100)
     assert sum(max(map(len, column)) + 2 for column in zip(*cut, strict=True)) - 2 <= 100
 
@@ -121,7 +121,7 @@ def asked(people: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> list[d
         ("wide ls -l -- file", "", "ls -l -- file", ""),
     ],
 )
-def test_the_name_of_an_allocation_wins_in_exec(asked, line, allocation, command, user) -> None:
+def test_exec_prefers_an_allocation_name_over_a_command_word(asked, line, allocation, command, user) -> None:
     assert run(["exec", *line.split()]) == 0
     (one,) = asked
     assert (one["AllocationName"], one["Command"], one.get("User", "")) == (allocation, command.split(), user)
@@ -130,11 +130,11 @@ def test_the_name_of_an_allocation_wins_in_exec(asked, line, allocation, command
 @pytest.mark.parametrize(
     "line", ["wide db --nonsense ls", "wide db -u", "wide db --url http://127.0.0.1:9 ls"]
 )
-def test_exec_refuses_options_after_the_allocation_that_cannot_count(asked, line: str) -> None:
+def test_exec_refuses_ineffective_options_after_the_allocation(asked, line: str) -> None:
     assert (run(["exec", *line.split()]), asked) == (2, [])
 
 
-def test_ps_leaves_out_what_has_ended_and_names_owner_and_machine(asked, people, capsys) -> None:
+def test_ps_hides_ended_deployments_and_shows_owner_and_machine(asked, people, capsys) -> None:
     people.deploy(status="Failed")
     assert run(["ps"]) == 0
     head, line = capsys.readouterr().out.splitlines()
@@ -194,14 +194,16 @@ def refuse(monkeypatch: pytest.MonkeyPatch, method: str, begins: str, refusal: R
 
 @pytest.mark.parametrize("path", [LIST, SCHEDULES])
 @pytest.mark.parametrize("refusal", [SILENT, *LACKING], ids=lambda one: one.code)
-def test_ps_is_silent_only_about_lists_that_are_lacking(asked, monkeypatch, capsys, path, refusal) -> None:
+def test_ps_reports_list_errors_except_for_unsupported_lists(
+    asked, monkeypatch, capsys, path, refusal
+) -> None:
     refuse(monkeypatch, "call", path, refusal)
     told = refusal is SILENT
     assert (run(["ps"]) != 0, refusal.detail in capsys.readouterr().err) == (told, told)
 
 
 @pytest.mark.parametrize("line", ["restart wide", "restart wide db", "logs wide --json"])
-def test_a_verb_does_not_guess_the_allocations_when_the_site_is_silent(
+def test_command_fails_instead_of_guessing_allocations_when_the_site_times_out(
     asked, monkeypatch, capsys, line
 ) -> None:
     refuse(monkeypatch, "get", "/deployments/", SILENT)
@@ -211,7 +213,7 @@ def test_a_verb_does_not_guess_the_allocations_when_the_site_is_silent(
 @pytest.mark.parametrize(
     "refusal", [SILENT, Refusal("site_down", "no site runs", status=503), *LACKING], ids=lambda one: one.code
 )
-def test_validate_says_when_a_fault_left_the_secrets_unchecked(
+def test_validate_reports_when_an_error_left_the_secrets_unchecked(
     asked, monkeypatch, capsys, tmp_path, refusal
 ) -> None:
     (tmp_path / "one.yaml").write_text(using("KEY"))

@@ -38,30 +38,30 @@ def said(capsys, *arguments, code):
         ("shutdown", "x", "--wait", "--timeout"),
     ],
 )
-def test_a_number_that_is_none_is_wrong_usage(number, arguments, capsys):
+def test_non_numeric_value_is_a_usage_error(number, arguments, capsys):
     document, err = said(capsys, *arguments, number, code=2)
     assert document["type"] == "urn:dms:problem:usage"
     assert "is not a number" in err
 
 
-def test_a_negative_time_to_wait_is_wrong_usage(capsys):
+def test_negative_timeout_is_a_usage_error(capsys):
     said(capsys, "deploy", "-f", HELLO, "--wait", "--timeout", "-1", code=2)
 
 
 @pytest.mark.parametrize("url", ["127.0.0.1:8765", "http://", "ftp://x", "x y", "http://a:b"])
-def test_what_is_no_address_is_said_before_anybody_is_asked(url, capsys):
+def test_invalid_url_is_refused_before_any_request(url, capsys):
     document, _ = said(capsys, "get", "nodes", "--url", url, "--token", "t", code=1)
     assert document["type"] == "urn:dms:problem:bad_url"
     assert "http://127.0.0.1:8765" in document["hint"]
 
 
 @pytest.mark.parametrize("token", ["wr\nong", "tök", "a\x00b"])
-def test_what_can_be_no_token_is_refused(token, capsys):
+def test_malformed_token_is_refused_with_a_hint(token, capsys):
     document, _ = said(capsys, "get", "nodes", "--url", "http://127.0.0.1:9", "--token", token, code=1)
     assert "./dms people token NAME" in document["hint"]
 
 
-def test_a_home_that_is_a_file_is_said_in_a_sentence(capsys, tmp_path):
+def test_home_path_that_is_a_file_is_refused_with_a_hint(capsys, tmp_path):
     home = tmp_path / "home"
     home.write_text("")
     document, err = said(capsys, "key", "new", "a", "--home", str(home), code=1)
@@ -69,13 +69,13 @@ def test_a_home_that_is_a_file_is_said_in_a_sentence(capsys, tmp_path):
     assert "choose another with DMS_HOME" in err
 
 
-def test_a_port_that_is_no_number_is_said(capsys, monkeypatch, tmp_path):
+def test_non_numeric_port_variable_is_refused(capsys, monkeypatch, tmp_path):
     monkeypatch.setenv("DMS_PORT", "abc")
     document, _ = said(capsys, "up", "--detach", "--home", str(tmp_path), code=1)
     assert "DMS_PORT is 'abc'" in document["detail"]
 
 
-def test_a_fault_of_the_program_is_one_document_with_its_trace_on_stderr(capsys, monkeypatch):
+def test_internal_error_prints_one_json_document_and_the_traceback_on_stderr(capsys, monkeypatch):
     def broken(*_):
         raise RuntimeError("lost")
 
@@ -88,7 +88,7 @@ def test_a_fault_of_the_program_is_one_document_with_its_trace_on_stderr(capsys,
     assert "RuntimeError: lost" in captured.err
 
 
-def test_no_verb_at_all_shows_the_verbs(capsys):
+def test_no_arguments_prints_the_help(capsys):
     assert run([]) == 2
     err = capsys.readouterr().err
     assert err.startswith("Examples:")
@@ -96,7 +96,7 @@ def test_no_verb_at_all_shows_the_verbs(capsys):
 
 
 @pytest.mark.parametrize("name", sorted(set(COMMANDS) - {"test", "bench", "demo", "up"}))
-def test_every_verb_answers_with_one_document_when_its_home_has_no_site(name, capsys, tmp_path):
+def test_every_command_prints_one_json_document_when_no_site_runs(name, capsys, tmp_path):
     arguments = {
         "onboard": ["--cpu", "1", "--ram", "4", "--disk", "1"],
         "deploy": ["-f", HELLO],
@@ -117,7 +117,7 @@ def test_every_verb_answers_with_one_document_when_its_home_has_no_site(name, ca
     assert ("type" in document) == bool(code) or name == "doctor"
 
 
-def test_letters_that_the_locale_lacks_end_no_command(tmp_path):
+def test_characters_outside_the_locale_do_not_crash_a_command(tmp_path):
     home = tmp_path / "höme 日本"
     environment = {"PATH": "", "LC_ALL": "C.UTF-8", "HOME": "/"}
     for arguments in (["status"], ["status", "--json"]):
@@ -139,7 +139,7 @@ def test_json_escapes_every_control_character(capsys):
     assert json.loads(line) == document
 
 
-def test_nothing_is_said_twice(monkeypatch):
+def test_error_output_does_not_repeat_a_reason(monkeypatch):
     stream = io.StringIO()
     monkeypatch.setattr("sys.stderr", stream)
     Output().print_problem(
@@ -165,11 +165,11 @@ def test_nothing_is_said_twice(monkeypatch):
         ("plain", "plain"),
     ],
 )
-def test_a_reason_is_one_line(reason, line):
+def test_reason_is_formatted_as_one_line(reason, line):
     assert format_reason_line(reason) == line
 
 
-def test_a_file_or_standard_input_that_is_no_ensemble(capsys, tmp_path):
+def test_input_that_is_not_an_ensemble_gives_errors_and_a_hint(capsys, tmp_path):
     for name, data in {
         "empty": b"", "comment": b"# only\n", "binary": bytes(range(256)), "utf16": "a: 1".encode("utf-16-le"),
         "tab": b"\ta: 1\n",
@@ -181,7 +181,7 @@ def test_a_file_or_standard_input_that_is_no_ensemble(capsys, tmp_path):
         assert document["hint"]
 
 
-def test_windows_line_ends_and_byte_order_marks_are_fine(capsys, tmp_path):
+def test_windows_line_endings_and_byte_order_marks_are_accepted(capsys, tmp_path):
     text = Path(HELLO).read_bytes()
     for data in (text.replace(b"\n", b"\r\n"), b"\xef\xbb\xbf" + text):
         path = tmp_path / "e.yaml"
@@ -189,7 +189,7 @@ def test_windows_line_ends_and_byte_order_marks_are_fine(capsys, tmp_path):
         assert said(capsys, "validate", str(path), code=0)[0]["valid"]
 
 
-def test_a_demo_that_cannot_start_says_why_in_its_document(capsys, monkeypatch, tmp_path):
+def test_demo_start_failure_is_explained_in_its_json_document(capsys, monkeypatch, tmp_path):
     home = tmp_path / "home"
     home.write_text("")
     monkeypatch.setenv("DMS_PORT", "0")
@@ -198,7 +198,7 @@ def test_a_demo_that_cannot_start_says_why_in_its_document(capsys, monkeypatch, 
     assert "cannot be written" in document["detail"]
 
 
-def test_a_demo_is_of_this_machine(capsys, monkeypatch, tmp_path):
+def test_demo_refuses_the_url_option(capsys, monkeypatch, tmp_path):
     home = tmp_path / "home"
     home.write_text("")
     monkeypatch.setenv("DMS_URL", "http://127.0.0.1:9")
@@ -211,13 +211,13 @@ def test_a_demo_is_of_this_machine(capsys, monkeypatch, tmp_path):
 
 
 @pytest.mark.parametrize("words", [("down",), ("status",), ("backup", "x")])
-def test_what_is_about_this_machine_is_not_done_for_another_site(capsys, monkeypatch, tmp_path, words):
+def test_local_only_commands_refuse_a_remote_site(capsys, monkeypatch, tmp_path, words):
     monkeypatch.delenv("DMS_URL", raising=False)
     document, _ = said(capsys, *words, "--home", str(tmp_path), "--url", "http://127.0.0.1:8", code=1)
     assert document["type"] == "urn:dms:problem:not_over_url"
 
 
-def test_a_demo_takes_a_free_port_when_nobody_chose_one(monkeypatch, tmp_path):
+def test_demo_looks_for_a_free_port_only_if_none_was_chosen(monkeypatch, tmp_path):
     from dmsweb.cli.common.session import Session
     from dmsweb.cli.launch import demo
     from dmsweb.home import Home

@@ -119,12 +119,12 @@ def test_validate_loads_neither_django_nor_httpx():
     "verb",
     [("get", "deployments"), ("ps",), ("exec", "a", "b"), ("logs", "hello"), ("resources",), ("status",)],
 )
-def test_what_asks_the_site_loads_nothing_that_parses_or_signs(tmp_path, verb):
+def test_client_commands_import_no_parsing_or_signing_modules(tmp_path, verb):
     code = HEAVY.replace("'httpx'", "'httpx', 'yaml', 'cryptography'")
     assert fresh(*verb, "--home", str(tmp_path), code=code).endswith(" []\n")
 
 
-def test_help_loads_no_verb():
+def test_help_imports_no_command_module():
     code = (
         HEAVY
         + "; print([name for name in sys.modules if name.endswith(('launch.site', 'deployment.validate'))])"
@@ -133,12 +133,12 @@ def test_help_loads_no_verb():
 
 
 @pytest.mark.parametrize("arguments", [["--json", "validate", HELLO], ["validate", HELLO, "--json"]])
-def test_global_options_stand_before_and_after_the_verb(arguments, capsys):
+def test_global_options_work_before_and_after_the_command(arguments, capsys):
     assert run(arguments) == 0
     assert json.loads(capsys.readouterr().out) == {"valid": True, "errors": [], "warnings": []}
 
 
-def test_home_after_the_verb_wins(capsys, tmp_path):
+def test_home_option_after_the_command_takes_precedence(capsys, tmp_path):
     assert run(["--home", "/nowhere", "key", "list", "--home", str(tmp_path), "--json"]) == 0
     assert json.loads(capsys.readouterr().out) == {"items": [], "total": 0}
 
@@ -146,14 +146,14 @@ def test_home_after_the_verb_wins(capsys, tmp_path):
 @pytest.mark.parametrize(
     "arguments", [["valdate"], ["validate"], ["validate", "--bogus", "x"], ["get", "everything"]]
 )
-def test_wrong_usage_is_exit_2_and_says_so(arguments, capsys):
+def test_usage_error_exits_2_with_a_message_on_stderr(arguments, capsys):
     assert run(arguments) == 2
     captured = capsys.readouterr()
     assert captured.out == ""
     assert captured.err.startswith("dms: ")
 
 
-def test_wrong_usage_under_json_is_one_problem_document(capsys):
+def test_usage_error_with_json_prints_one_problem_document(capsys):
     assert run(["valdate", "--json"]) == 2
     document = json.loads(capsys.readouterr().out)
     assert document["type"] == "urn:dms:problem:usage"
@@ -161,7 +161,7 @@ def test_wrong_usage_under_json_is_one_problem_document(capsys):
 
 
 @pytest.mark.parametrize("word", sorted(COMMAND_SYNONYMS))
-def test_words_of_other_tools_lead_to_verbs(word: str) -> None:
+def test_aliases_from_other_tools_map_to_existing_commands(word: str) -> None:
     verb, *rest = COMMAND_SYNONYMS[word].split()
     assert word not in COMMANDS
     command = LazyGroup().get_command(click.Context(LazyGroup()), verb)
@@ -169,7 +169,7 @@ def test_words_of_other_tools_lead_to_verbs(word: str) -> None:
     assert not rest or verb == "get" or rest[0] in command.commands
 
 
-def test_site_down_is_one_clear_sentence(capsys, tmp_path):
+def test_stopped_site_gives_one_error_line_and_a_hint(capsys, tmp_path):
     assert run(["behaviors", "--home", str(tmp_path)]) == 1
     assert capsys.readouterr().err == (
         f"dms: no site runs in {tmp_path}\n"
@@ -177,7 +177,7 @@ def test_site_down_is_one_clear_sentence(capsys, tmp_path):
     )
 
 
-def test_stale_site_file_is_site_down_too(capsys, tmp_path):
+def test_stale_site_file_is_reported_as_site_down(capsys, tmp_path):
     (tmp_path / "run").mkdir()
     (tmp_path / "secrets").mkdir()
     (tmp_path / "secrets" / "cli-token").write_text("t")
@@ -196,18 +196,18 @@ def test_stale_site_file_is_site_down_too(capsys, tmp_path):
     ("url", "code"),
     [("http://127.0.0.1:9", "connection_refused"), ("http://no-such-host.invalid", "unreachable")],
 )
-def test_other_sites_faults_are_told_apart(url, code, capsys):
+def test_remote_site_failures_have_distinct_error_codes(url, code, capsys):
     assert run(["behaviors", "--url", url, "--token", "t", "--json"]) == 1
     assert json.loads(capsys.readouterr().out)["type"] == f"urn:dms:problem:{code}"
 
 
-def test_other_site_needs_a_token(capsys, monkeypatch):
+def test_remote_site_requires_a_token(capsys, monkeypatch):
     monkeypatch.delenv("DMS_TOKEN", raising=False)
     assert run(["behaviors", "--url", "http://127.0.0.1:9"]) == 1
     assert "--token" in capsys.readouterr().err
 
 
-def test_silent_site_is_exit_3(capsys, monkeypatch):
+def test_site_timeout_exits_3(capsys, monkeypatch):
     import socket
 
     monkeypatch.setattr("dmsweb.client.transport.READ_TIMEOUT_S", 0.2)
@@ -219,7 +219,7 @@ def test_silent_site_is_exit_3(capsys, monkeypatch):
     assert "did not answer in time" in capsys.readouterr().err
 
 
-def test_refusal_of_the_site_is_printed_whole(site, capsys):
+def test_site_error_is_printed_with_all_details(site, capsys):
     assert run(["actor", "cmd", "/refused", "--json"]) == 1
     captured = capsys.readouterr()
     document = json.loads(captured.out)
@@ -230,7 +230,7 @@ def test_refusal_of_the_site_is_printed_whole(site, capsys):
     )
 
 
-def test_answer_that_is_no_sites_is_refused(site, capsys):
+def test_response_from_a_non_dms_server_is_refused(site, capsys):
     assert run(["actor", "cmd", "/html"]) == 1
     assert "does not answer like a DMS site" in capsys.readouterr().err
 
@@ -253,7 +253,7 @@ def test_actor_cmd_describes_the_request(site, capsys):
     assert "PATH" in capsys.readouterr().out
 
 
-def test_the_help_of_a_behavior_shows_the_members_of_its_members():
+def test_behavior_help_lists_nested_fields():
     schema = OnboardRequest.model_json_schema(by_alias=True)
     rows = {row[0].strip(): row for row in _iter_field_rows(schema, schema, "--")}
     assert rows["--Config"][1] == "object"
@@ -272,7 +272,7 @@ def test_the_help_of_a_behavior_shows_the_members_of_its_members():
         (["--ensemble_id=a=b"], {"EnsembleID": "a=b"}),
     ],
 )
-def test_request_from_options(arguments, payload):
+def test_behavior_request_is_built_from_command_options(arguments, payload):
     assert parse_behavior_request(SCHEMA, arguments) == payload
 
 
@@ -316,7 +316,7 @@ def test_validate_resolves_placeholders_from_environment_and_folder(tmp_path, ca
     assert run(["validate", str(tmp_path / "e.yaml"), "--json"]) == 0
 
 
-def test_people_get_file_line_and_column(tmp_path, capsys):
+def test_validate_prints_file_line_and_column_of_an_error(tmp_path, capsys):
     path = tmp_path / "e.yaml"
     path.write_text("allocations:\n  a: 1\n")
     assert run(["validate", str(path)]) == 1
@@ -344,11 +344,11 @@ def test_keys_are_made_listed_imported_and_deleted_without_a_site(tmp_path, caps
     assert not (tmp_path / "key" / "alice.json").exists()
 
 
-def test_control_characters_of_strangers_do_not_reach_the_terminal():
+def test_control_characters_are_replaced_before_printing():
     assert replace_control_characters("a\x1b[31mb\u009bc\td\n") == "a\ufffd[31mb\ufffdc\td\n"
 
 
-def test_a_lost_ctrl_c_ends_the_log_at_its_next_chunk(capsys):
+def test_swallowed_ctrl_c_ends_the_log_at_its_next_chunk(capsys):
     from dmsweb.cli.common.session import Session
 
     session = Session()

@@ -41,13 +41,13 @@ def test_the_first_screen_has_at_most_thirty_lines_of_eighty_columns(capsys):
     assert max(map(len, lines)) <= 80
 
 
-def test_each_word_of_the_sidebar_is_a_command():
+def test_each_sidebar_entry_has_a_command():
     words = {page.title.lower() for pages in SECTIONS.values() for page in pages}
     assert words - {"home", "settings", "admin panel"} <= {*NOUNS, *VERBS}
     assert {*SIDEBAR.split(), *FEATURED_COMMANDS["Get machines"]} >= set(NOUNS)
 
 
-def test_each_verb_is_listed_under_a_noun_or_as_another_name(capsys):
+def test_each_command_is_listed_under_a_group_or_as_an_alias(capsys):
     listed = {ctx.info_name for contexts in group_commands_by_chapter(ROOT).values() for ctx in contexts}
     assert set(VERBS) - listed - set(ALIASES) == set()
     assert run(["help", "--all"]) == 0
@@ -97,13 +97,13 @@ def test_no_entry_has_more_examples_than_the_help_shows():
     assert [key for key, lines in load_help_entries().examples.items() if len(lines) > 2] == []
 
 
-def test_the_example_of_a_contract_has_all_terms_that_one_needs():
+def test_contract_example_includes_all_required_terms():
     command = COMMANDS["dms contract new"].command
     given = command.make_context("new", shlex.split(load_help_entries().examples["contract new"][0])).params
     assert _build_proposal(given).to_request()
 
 
-def test_a_long_list_of_options_has_groups_and_no_rest():
+def test_long_option_lists_are_fully_grouped():
     for path, ctx in COMMANDS.items():
         groups = group_command_options(ctx)
         assert len(groups.get("Options", ())) <= (0 if len(groups) > 1 else 12), path
@@ -113,6 +113,6 @@ def test_a_long_list_of_options_has_groups_and_no_rest():
 
 
 @pytest.mark.parametrize("noun", sorted(set(NOUNS) - {"site", "people", "activity"}))
-def test_a_noun_alone_lists_what_it_has(noun, tmp_path, capsys):
+def test_command_group_without_a_subcommand_runs_its_list_command(noun, tmp_path, capsys):
     assert run([noun, "--home", str(tmp_path)]) == 1
     assert "no site runs" in capsys.readouterr().err

@@ -34,7 +34,9 @@ def dms(command: Dms, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterat
         file.unlink()
 
 
-def test_a_chain_that_begins_on_the_device(dms: Dms, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_token_chain_can_be_rooted_in_a_ledger_key(
+    dms: Dms, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     shown = dms("key", "did", "ledger")
     assert shown["account"] == 0
     assert shown["address"].startswith("0x")
@@ -85,7 +87,7 @@ def test_a_chain_that_begins_on_the_device(dms: Dms, tmp_path: Path, monkeypatch
     assert noted.request["Context"] == "ledger:0"
 
 
-def test_the_check_of_a_context_counts_what_another_one_here_holds(dms: Dms) -> None:
+def test_check_for_a_ledger_context_uses_tokens_held_by_another_local_context(dms: Dms) -> None:
     org, mine = (dms("cap", "new", f"ledger:{account}")["did"] for account in (5, 6))
     assert not dms("cap", "check", "-c", "ledger:5", "--who", mine, "--can", PEERS, code=1)["Allowed"]
     given = dms("cap", "grant", "-c", "ledger:5", mine, "/dms")
@@ -96,7 +98,9 @@ def test_the_check_of_a_context_counts_what_another_one_here_holds(dms: Dms) -> 
     assert [link["issuer"] for link in yes["Chain"]] == [org]
 
 
-def test_what_the_device_will_not_do(dms: Dms, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refusal_on_the_ledger_device_is_reported_and_grants_nothing(
+    dms: Dms, monkeypatch: pytest.MonkeyPatch
+) -> None:
     dms("cap", "new", "org", "--key", "ledger:2")
     assert Context.objects.get(name="org").key_name == "ledger:2"
     monkeypatch.setenv("STAND_IN", "refuse")
@@ -110,7 +114,7 @@ def test_what_the_device_will_not_do(dms: Dms, monkeypatch: pytest.MonkeyPatch) 
     assert not AuditEntry.objects.filter(path="/dms/cap/grant").exists()
 
 
-def test_names_are_what_they_are(dms: Dms) -> None:
+def test_invalid_ledger_key_names_are_refused(dms: Dms) -> None:
     assert dms("cap", "list", "-c", "ledger:3", code=1)["title"] == "not found"
     assert dms("cap", "list", "-c", "ledger:wrok", code=1)["detail"].startswith("ledger alias not found")
     assert "cannot be negative" in dms("key", "did", "ledger:-1", code=1)["detail"]
@@ -123,7 +127,7 @@ def test_names_are_what_they_are(dms: Dms) -> None:
     assert "key not found" in dms("key", "did", "ledgers", code=1)["detail"]
 
 
-def test_aliases(dms: Dms) -> None:
+def test_ledger_aliases_can_be_set_listed_and_resolved(dms: Dms) -> None:
     assert dms("key", "ledger-alias", "list")["items"] == []
     assert dms("key", "ledger-alias", "set", "work", "1")["before"] is None
     assert dms("key", "ledger-alias", "set", "work", "2")["before"] == 1

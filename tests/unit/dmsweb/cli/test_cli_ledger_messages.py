@@ -60,7 +60,7 @@ def asked(session: Session, *held: Token, path: str = "/test/who", name: str = "
     return Envelope.from_document(made)
 
 
-def test_a_root_on_a_wallet(here: House, session: Session) -> None:
+def test_wallet_root_signs_messages_through_a_short_lived_delegate_key(here: House, session: Session) -> None:
     did = encode_did_key(load_hardware_wallet_key(session, "ledger:1").public)
     add_root_anchor(did)
     envelope = asked(session)
@@ -71,7 +71,7 @@ def test_a_root_on_a_wallet(here: House, session: Session) -> None:
     assert content(receive(envelope.to_json())) == {"Text": did}
 
 
-def test_what_was_given_to_a_wallet_goes_along(here: House, session: Session) -> None:
+def test_tokens_granted_to_a_wallet_are_attached_to_its_messages(here: House, session: Session) -> None:
     did = encode_did_key(load_hardware_wallet_key(session, "ledger:1").public)
     refused = content(receive(asked(session).to_json()))
     assert refused["status"] == 403
@@ -83,7 +83,7 @@ def test_what_was_given_to_a_wallet_goes_along(here: House, session: Session) ->
     assert content(receive(asked(session, given, path="/test/echo").to_json()))["status"] == 403
 
 
-def test_a_key_of_the_keystore_speaks_for_itself(here: House, session: Session) -> None:
+def test_keystore_key_signs_messages_directly(here: House, session: Session) -> None:
     key = PrivateKey.generate()
     add_root_anchor(encode_did_key(key.public))
     path = get_key_path(session, "carol")
@@ -97,7 +97,7 @@ def test_a_key_of_the_keystore_speaks_for_itself(here: House, session: Session) 
     assert content(receive(envelope.to_json())) == {"Text": envelope.sender.did}
 
 
-def test_what_the_wallet_signed_serves_nobody_else(here: House, session: Session) -> None:
+def test_wallet_delegation_cannot_be_used_by_another_key(here: House, session: Session) -> None:
     add_root_anchor(encode_did_key(load_hardware_wallet_key(session, "ledger:1").public))
     good, thief = asked(session), PrivateKey.generate()
     stolen = replace(good, sender=replace(good.sender, public_key=thief.public), nonce=good.nonce + 1)

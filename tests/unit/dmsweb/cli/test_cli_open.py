@@ -15,7 +15,7 @@ def site_with(**exposed):
     return SimpleNamespace(call=lambda *_: {"Allocations": rows})
 
 
-def test_the_port_of_a_database_is_no_choice_beside_a_web_server():
+def test_open_prefers_a_web_port_over_a_database_port():
     assert resolve_allocation_and_port(
         site_with(db=[5432], web=[22, 8080], mailer=[]), "shop", (), guess=True
     ) == (
@@ -24,17 +24,17 @@ def test_the_port_of_a_database_is_no_choice_beside_a_web_server():
     )
 
 
-def test_a_command_that_lets_others_in_guesses_no_service():
+def test_publishing_commands_do_not_guess_among_several_services():
     with pytest.raises(Refusal, match="several services"):
         resolve_allocation_and_port(site_with(web=[], adminer=[8080]), "shop", ())
     assert resolve_allocation_and_port(site_with(web=[22, 8080]), "shop", ()) == ("web", 8080)
 
 
-def test_an_allocation_that_is_named_keeps_its_only_port():
+def test_named_allocation_resolves_to_its_only_port():
     assert resolve_allocation_and_port(site_with(db=[5432], web=[8080]), "shop", ("db",)) == ("db", 5432)
 
 
-def test_two_web_servers_need_a_choice():
+def test_two_web_servers_require_an_explicit_choice():
     with pytest.raises(Refusal) as refused:
         resolve_allocation_and_port(site_with(db=[5432], web=[8080], admin=[80]), "shop", ())
     assert refused.value.hint.endswith("web 8080, admin 80")

@@ -11,7 +11,7 @@ from dmsweb.client import retry
 
 
 @pytest.mark.parametrize(("advances", "expected"), [(0, 2), (3, 4)])
-def test_the_patience_begins_at_a_break(
+def test_retry_timeout_starts_at_the_first_failure(
     monkeypatch: pytest.MonkeyPatch, advances: int, expected: int
 ) -> None:
     tries: list[None] = []

@@ -115,7 +115,7 @@ def test_token_is_sent_only_to_the_pinned_certificate(server, laptop, kind):
 
 
 @pytest.mark.parametrize("kind", CONNECTIONS)
-def test_copy_of_the_certificate_needs_no_pin(server, laptop, kind, monkeypatch):
+def test_login_needs_no_pin_if_the_certificate_is_trusted_locally(server, laptop, kind, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", str(server.certificate))
     assert log_in(laptop, server.url).pin == ""
     CONNECTIONS[kind](Transport.connect(laptop, server.url, "second"))

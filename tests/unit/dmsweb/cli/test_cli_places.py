@@ -52,17 +52,17 @@ def machine(dms) -> Node:
         "site template deploy workspace --node",
     ],
 )
-def test_the_name_chooses_the_machine(dms, machine, line):
+def test_on_option_selects_the_machine_by_name(dms, machine, line):
     assert "this site knows gpu-pc" in dms(f"{line} typo", 125 if line.startswith("run") else 1)
     dms(f"{line} gpu-pc")
     assert machine.peer_id in Deployment.objects.get().source
 
 
-def test_an_empty_name_does_not_mean_anywhere(dms):
+def test_empty_machine_name_is_refused(dms):
     assert "the name is empty" in dms("deploy -f ensemble.json --on=", 2)
 
 
-def test_only_a_plan_and_a_failure_warn_of_tight_rights(dms, machine):
+def test_dropped_capabilities_warning_appears_only_in_plans_and_failures(dms, machine):
     plan = dms("plan -f box.json --on gpu-pc")
     submitted = dms("deploy -f box.json")
     deployment_advance(Deployment.objects.get().pk)
@@ -72,7 +72,7 @@ def test_only_a_plan_and_a_failure_warn_of_tight_rights(dms, machine):
     assert not re.search(r"\bhere\b", plan + dms("show box") + dms("get events"))
 
 
-def test_an_image_on_another_machine_gets_the_option_for_it(dms, machine):
+def test_missing_local_image_suggests_the_on_option_for_the_machine_that_has_it(dms, machine):
     dms("deploy -f box.json")
     Image.objects.create(node=machine, image_id="sha256:1", names=["mine:latest"], label="mine:latest")
     session, failed = Session(), {"name": "one", "node": "lab", "reason": "image_missing"}
@@ -94,12 +94,12 @@ def test_progress_never_overwrites_the_output_of_the_command(monkeypatch):
         assert reader.buffer.readline().decode() == f"{ERASE}image 40 %{ERASE}output\r\n"
 
 
-def test_a_refusal_keeps_a_file_name_that_looks_like_an_inner_name(capsys):
+def test_error_message_does_not_rewrite_a_file_name_that_looks_like_a_node_name(capsys):
     Output().print_problem({"detail": "allocation here.web has no here.txt", "status": 404})
     assert capsys.readouterr().err == "dms: allocation web has no here.txt\n"
 
 
-def test_an_earlier_site_is_not_asked_again_without_the_name(monkeypatch, capsys, tmp_path):
+def test_request_is_not_retried_without_the_machine_name_on_an_older_site(monkeypatch, capsys, tmp_path):
     payloads = []
 
     def refuse(session, path, payload, timeout_s):
@@ -114,6 +114,6 @@ def test_an_earlier_site_is_not_asked_again_without_the_name(monkeypatch, capsys
     assert "before release 0.5" in capsys.readouterr().err
 
 
-def test_a_destination_and_an_actor_may_be_a_machine(dms, machine):
+def test_destination_and_actor_options_accept_a_machine_name(dms, machine):
     assert resolve_destination(Session(), "gpu-pc").did == machine.identity.did
     assert "no machine or site is called 'typo'" in dms("get events --actor typo", 1)

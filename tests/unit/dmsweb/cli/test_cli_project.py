@@ -42,7 +42,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         ({".env": "COMPOSE_PROJECT_NAME=магазин"}, "", "web"),
     ],
 )
-def test_the_folder_means_the_name_that_deploy_gives(
+def test_default_deployment_name_matches_the_one_deploy_derives_from_the_folder(
     folder: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, str], inside: str, name: str
 ) -> None:
     for file, text in files.items():
@@ -60,7 +60,7 @@ def test_a_folder_without_a_project_asks_for_a_name(folder: Path) -> None:
         resolve_deployment_name(Session(), "")
 
 
-def test_a_word_is_a_service_only_if_no_deployment_has_that_name() -> None:
+def test_argument_is_a_service_name_only_if_no_deployment_has_that_name() -> None:
     class WithTool(Session):
         def deployment(self, key: str) -> dict[str, Any]:
             if key != "tool":
@@ -88,7 +88,9 @@ def test_validate_names_the_file_and_line_of_a_fault(
     assert capsys.readouterr().out.startswith("compose.override.yaml:3:5: error: services.web.enviroment")
 
 
-def test_what_differs_from_compose_is_a_warning(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_difference_from_docker_compose_is_a_warning(
+    folder: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (folder / "compose.yaml").write_text(SERVICES + "networks: {lan: {driver: macvlan}}\n")
     assert run(["validate", "--json", "--strict"]) == 1
     document = json.loads(capsys.readouterr().out)

@@ -18,7 +18,7 @@ AMOUNT = {"cpu_cores": 1.0, "ram_bytes": 1 << 30, "disk_bytes": 1 << 30, "gpus":
 NAMES = ("onboarded", "committed", "allocated", "volumes", "free", "used_by_others")
 
 
-def test_what_others_use_stands_below_the_ledger(
+def test_resources_lists_usage_by_other_programs_below_the_ledger(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def get(session: Session, path: str, **params: Any) -> dict[str, Any]:
@@ -55,7 +55,7 @@ def _onboarded(*arguments: str) -> tuple[int, int, int]:
     return row.cpu_centicores // 100, row.ram_bytes // GIB, row.disk_bytes // GIB
 
 
-def test_a_machine_offers_half_of_itself_and_keeps_what_a_command_leaves_out(
+def test_onboarding_offers_half_the_machine_and_keeps_omitted_values(
     machine_node: Node, capsys: pytest.CaptureFixture[str]
 ) -> None:
     half = _onboarded()

@@ -55,13 +55,15 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     "entries", [["out>../outside"], ["out/", "out/link>../../outside"], ["out/", "out/link>/"]]
 )
-def test_a_link_that_leads_out_stays_behind(entries: list[str], capfd: pytest.CaptureFixture[str]) -> None:
+def test_symlink_pointing_outside_the_folder_is_skipped(
+    entries: list[str], capfd: pytest.CaptureFixture[str]
+) -> None:
     assert brought(awaited("out", *entries)) == (False, False)
     assert "leads out of the folder" in capfd.readouterr().err
     assert not [path for path in Path().rglob("*") if path.is_symlink()]
 
 
-def test_nothing_is_written_through_a_link_that_lies_there(tmp_path: Path) -> None:
+def test_results_are_never_written_through_an_existing_symlink(tmp_path: Path) -> None:
     Path("out").mkdir()
     for name in ("link", "file"):
         Path("out", name).symlink_to(tmp_path / "outside")
@@ -76,7 +78,7 @@ def test_nothing_is_written_through_a_link_that_lies_there(tmp_path: Path) -> No
     assert (tmp_path / "outside" / "f").is_file()
 
 
-def test_devices_pipes_and_setuid_bits_stay_behind(capfd: pytest.CaptureFixture[str]) -> None:
+def test_devices_pipes_and_setuid_bits_are_not_extracted(capfd: pytest.CaptureFixture[str]) -> None:
     assert brought(awaited("out", "out/", "out/a", "out/null:c", "out/\x1b]0;x\ndms:p")) == (True, True)
     assert [(path.name, path.stat().st_mode & 0o7777) for path in Path("out").iterdir()] == [("a", 0o755)]
     assert capfd.readouterr().err.splitlines() == [
@@ -85,7 +87,7 @@ def test_devices_pipes_and_setuid_bits_stay_behind(capfd: pytest.CaptureFixture[
     ]
 
 
-def test_a_file_that_has_changed_meanwhile_stays(capfd: pytest.CaptureFixture[str]) -> None:
+def test_locally_changed_file_is_not_overwritten(capfd: pytest.CaptureFixture[str]) -> None:
     Path("out").mkdir()
     for name in ("old", "edited", "uploaded"):
         Path("out", name).write_text("before")
@@ -103,13 +105,15 @@ def test_a_file_that_has_changed_meanwhile_stays(capfd: pytest.CaptureFixture[st
     assert "out/edited has changed here meanwhile and stays" in capfd.readouterr().err
 
 
-def test_results_that_find_a_file_in_their_way_stay_on_the_site() -> None:
+def test_results_stay_on_the_site_if_a_local_file_blocks_their_path() -> None:
     Path("out").write_text("in the way")
     assert brought(awaited("out", "out/", "out/model=weights")) == (False, False)
     assert Path("out").read_text() == "in the way"
 
 
-def test_a_file_gets_its_new_name_and_what_is_missing_is_said(capfd: pytest.CaptureFixture[str]) -> None:
+def test_result_file_is_renamed_as_mapped_and_missing_results_are_reported(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
     assert brought(awaited("/srv/model.bin:new/m", "model.bin")) == (True, True)
     assert Path("new/m").stat().st_mtime == TIME
     assert brought(awaited("none")) == (False, True)
@@ -118,7 +122,7 @@ def test_a_file_gets_its_new_name_and_what_is_missing_is_said(capfd: pytest.Capt
 
 
 @pytest.mark.parametrize(("said", "whole"), [("there is no /b", True), ("1 file of /a is missing", False)])
-def test_waiting_for_a_deployment_tells_lost_results_from_unwritten_ones(
+def test_wait_distinguishes_lost_results_from_results_never_written(
     said: str, whole: bool, capfd: pytest.CaptureFixture[str]
 ) -> None:
     event = {"allocation_id": "x.job", "data": {"places": ["/a; reboot"], "left_out": [said]}}

@@ -34,7 +34,7 @@ def single(**changes) -> SingleTask:
     return SingleTask(**(given | {"ram": "64MiB", "disk": "64MiB"} | changes))
 
 
-def test_everything_is_carried():
+def test_run_options_all_appear_in_the_ensemble():
     tree = single(
         gpus="2", environment=["A=1"], ports=["53/udp", "20000:80"], volumes=["data:/d:ro"], name="mine"
     ).build_ensemble()
@@ -48,7 +48,7 @@ def test_everything_is_carried():
 
 
 @given(st.lists(st.text(st.characters(codec="utf-8", categories=("L", "N", "P", "S", "Zs"))), min_size=1))
-def test_the_words_of_the_command_arrive_as_they_are(words):
+def test_command_arguments_are_passed_unchanged(words):
     # Only a template's mark is refused, as everywhere in ensembles.
     if any("{{" in word or "{$" in word for word in words):
         return
@@ -76,7 +76,7 @@ def test_variables_come_from_options_files_and_the_caller(tmp_path):
         resolve_env_options([], ["/nowhere"], {})
 
 
-def test_only_a_pipe_or_a_file_with_something_in_it_is_input(tmp_path):
+def test_only_a_pipe_or_a_nonempty_file_counts_as_input(tmp_path):
     (tmp_path / "empty").touch()
     (tmp_path / "full").write_text("x")
     for name, there in (("/dev/null", False), (tmp_path / "empty", False), (tmp_path / "full", True)):
@@ -96,13 +96,13 @@ def test_only_a_pipe_or_a_file_with_something_in_it_is_input(tmp_path):
 
 
 @pytest.mark.parametrize("text", ["", "a", "1:2:3", "80/sctp", "x:80"])
-def test_a_port_that_is_none_is_explained(text):
+def test_invalid_port_option_is_refused_with_the_syntax(text):
     with pytest.raises(ShorthandError, match="PRIVATE"):
         parse_port_option(text)
 
 
 @pytest.mark.parametrize("text", ["", "data", "data:d", ":/d", "data:/d:x"])
-def test_a_volume_that_is_none_is_explained(text):
+def test_invalid_volume_option_is_refused_with_the_syntax(text):
     with pytest.raises(ShorthandError, match="NAME:/path"):
         parse_volume_option(text)
 
@@ -116,17 +116,17 @@ def test_a_volume_that_is_none_is_explained(text):
         (["-e", "X", "x"], "KEY=VALUE"),
     ],
 )
-def test_wrong_usage(capsys, arguments, said):
+def test_invalid_run_arguments_exit_2_with_a_message(capsys, arguments, said):
     assert run(["run", *arguments]) == 2
     assert said in capsys.readouterr().err
 
 
-def test_our_own_failures_have_their_own_code(capsys, tmp_path):
+def test_client_failures_exit_125(capsys, tmp_path):
     assert run(["run", "--home", str(tmp_path), "dms.local/base:1", "--", "true"]) == 125
     assert "./dms up" in capsys.readouterr().err
 
 
-def test_it_can_wait_for_room_as_refusals_advise(monkeypatch):
+def test_queue_and_deadline_options_are_sent_to_the_site(monkeypatch):
     asked = []
 
     def call(session, path, payload):
@@ -138,7 +138,7 @@ def test_it_can_wait_for_room_as_refusals_advise(monkeypatch):
     assert (asked[-1]["Queue"], asked[-1]["DeadlineSeconds"]) == (True, 600)
 
 
-def test_vm_start_agrees_only_where_the_site_asks(monkeypatch, capsys):
+def test_vm_start_sends_price_agreement_only_when_the_site_asks(monkeypatch, capsys):
     asked = []
 
     def call(session, path, payload):

@@ -13,7 +13,7 @@ TEXT = (
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 1000])
-def test_only_colours_pass(size: int) -> None:
+def test_log_filter_passes_only_colour_escape_sequences(size: int) -> None:
     safe = LogSanitizer()
     out = b"".join(safe.text(TEXT[start : start + size]) for start in range(0, len(TEXT), size))
     clean = "plain \x1b[31mred\x1b[0m\ttab\ngonebell back ü31m\n".encode()

@@ -39,7 +39,7 @@ def site(monkeypatch):
 
 
 @pytest.mark.parametrize(("function", "call"), DECLARED)
-def test_a_declaration_fits_its_behavior(function, call):
+def test_command_declaration_matches_the_request_and_response_of_its_behavior(function, call):
     """mypy sees neither the request of a declaration, nor whether it names the type of its behavior's answer."""
     path, *rows = map(ast.literal_eval, call.args)
     members = {field.alias or name for name, field in get_behavior(path).request.model_fields.items()}
@@ -52,19 +52,19 @@ def test_a_declaration_fits_its_behavior(function, call):
     assert typed in ([], [f"answers.{kind}"])
 
 
-def test_a_sentence_has_the_answer_and_the_parameters(site, capsys):
+def test_output_message_is_formatted_from_response_and_parameters(site, capsys):
     site.answer = {"Name": "data", "Node": "here", "State": "cancelled"}
     assert run(["volume", "cancel", "7"]) == 0
     assert site.asked == [("/dms/node/volume/copy/cancel", {"ID": 7})]
     assert capsys.readouterr().out == "copy 7 to data on here: cancelled\n"
 
 
-def test_the_host_node_is_not_named(site):
+def test_node_is_sent_only_when_the_option_is_given(site):
     assert run(["offboard"]) == run(["offboard", "--node", "far"]) == 0
     assert [payload for _, payload in site.asked] == [{}, {"Node": "far"}]
 
 
-def test_a_list_is_a_table_or_a_sentence_or_the_answer(site, capsys):
+def test_list_prints_a_table_an_empty_message_or_json(site, capsys):
     site.answer = {"VMS": []}
     assert run(["vm", "list"]) == 0
     assert capsys.readouterr().out.startswith("no virtual machines; ")

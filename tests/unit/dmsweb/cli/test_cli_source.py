@@ -18,7 +18,7 @@ COMPOSE = "services: {web: {image: nginx}}\n"
 
 
 @pytest.mark.parametrize("source", [ENSEMBLE, COMPOSE], ids=["ensemble", "compose"])
-def test_a_pipe_is_read_once(monkeypatch: pytest.MonkeyPatch, source: str) -> None:
+def test_piped_ensemble_is_read_once(monkeypatch: pytest.MonkeyPatch, source: str) -> None:
     sent: list[str] = []
 
     def call(session: Session, path: str, payload: dict[str, str]) -> dict[str, object]:
@@ -38,7 +38,7 @@ def test_a_pipe_is_read_once(monkeypatch: pytest.MonkeyPatch, source: str) -> No
     assert "allocations:" in sent[0]
 
 
-def test_a_low_port_stays_where_a_node_offers_it(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_low_port_is_kept_if_a_node_offers_it(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     file = tmp_path / "compose.yml"
     file.write_text("services: {web: {image: nginx, ports: ['80:80']}}\n")
     nodes = [{"public_ports": {"own_site": ports}} for ports in ("1024-65535", "80-65535")]
@@ -48,7 +48,7 @@ def test_a_low_port_stays_where_a_node_offers_it(monkeypatch: pytest.MonkeyPatch
     assert differs == []
 
 
-def test_what_the_owner_allows_the_caller_is_not_different(
+def test_options_allowed_by_the_owner_are_not_reported_as_compose_differences(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     file = tmp_path / "compose.yml"
@@ -137,7 +137,7 @@ def test_translate_takes_the_profiles_and_variables_that_deploy_takes(
     )
 
 
-def test_the_dotenv_says_which_files_count_also_from_a_folder_below(
+def test_dotenv_selects_the_compose_files_even_from_a_subfolder(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(folder / "below")

@@ -59,7 +59,7 @@ def slept(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return naps
 
 
-def test_the_table(capsys: pytest.CaptureFixture[str]) -> None:
+def test_stats_table_shows_cpu_network_and_gpu_usage(capsys: pytest.CaptureFixture[str]) -> None:
     answer = {"Allocations": [FIGURES, FIGURES | {"gpus": [GPU], "at": None, "status": "completed"}]}
     stats.print_stats_table(Session().output, answer)
     first, one, ended, gpu = capsys.readouterr().out.splitlines()
@@ -71,7 +71,7 @@ def test_the_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert gpu.endswith("GPU 0 A10: 1 GiB used by all of 8 GiB")
 
 
-def test_deployments_of_the_same_name_are_told_by_their_ids(capsys: pytest.CaptureFixture[str]) -> None:
+def test_deployments_with_the_same_name_are_shown_by_id(capsys: pytest.CaptureFixture[str]) -> None:
     other = FIGURES | {"id": "b2_here.one", "deployment_id": "b2"}
     alone = FIGURES | {"id": "c3_here.one", "deployment_id": "c3", "deployment": "a, b"}
     stats.print_stats_table(Session().output, {"Allocations": [FIGURES, other, alone]})
@@ -80,7 +80,7 @@ def test_deployments_of_the_same_name_are_told_by_their_ids(capsys: pytest.Captu
     assert three.startswith("'a, b' ")
 
 
-def test_watching_tells_each_sample_once_and_ends_with_the_deployment(slept: list[float]) -> None:
+def test_watch_yields_each_sample_once_and_ends_with_the_deployment(slept: list[float]) -> None:
     later = FIGURES | {"at": "2026-01-01T00:00:10+00:00"}
     over = FIGURES | {"at": None, "status": "terminated"}
     session = Canned([FIGURES], [FIGURES], [later], [later], [over])
@@ -89,13 +89,13 @@ def test_watching_tells_each_sample_once_and_ends_with_the_deployment(slept: lis
     assert max(slept) < 10  # a new sample is looked for before it is due, never much more often
 
 
-def test_watching_waits_for_what_is_not_placed_yet_and_not_for_what_never_will_be() -> None:
+def test_watch_waits_for_pending_deployments_but_not_for_failed_ones() -> None:
     over = FIGURES | {"status": "completed", "at": None}
     assert len(list(stats.poll_stats_samples(Canned([], [], [over]), "web"))) >= 1
     assert len(list(stats.poll_stats_samples(Canned([], status="Failed"), "web"))) == 1
 
 
-def test_ctrl_c_ends_it() -> None:
+def test_ctrl_c_ends_the_watch() -> None:
     session = Canned([FIGURES])
     session.interrupted = True
     with pytest.raises(KeyboardInterrupt):

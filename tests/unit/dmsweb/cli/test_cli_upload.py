@@ -89,7 +89,7 @@ def test_an_interrupted_upload_continues(
     assert sum(map(len, site.bodies)) < 100_000
 
 
-def test_a_missing_group_that_overtakes_a_stored_one_does_not_send_it_again(tmp_path, monkeypatch):
+def test_stored_chunks_are_not_uploaded_again_when_a_missing_group_comes_first(tmp_path, monkeypatch):
     monkeypatch.setattr(uploading, "GROUP_BYTES", 1)
     threads = Mock()
     monkeypatch.setattr(uploading, "ThreadPoolExecutor", lambda *_, **__: threads)
@@ -104,7 +104,7 @@ def test_a_missing_group_that_overtakes_a_stored_one_does_not_send_it_again(tmp_
     assert [chunk for body in site.bodies for chunk in decode_chunk_frames(body)] == [b"new"]
 
 
-def test_a_new_file_changes_only_the_part_in_which_it_lies(tmp_path: Path) -> None:
+def test_new_file_changes_only_nearby_chunks_of_the_file_list(tmp_path: Path) -> None:
     for number in range(2_000):
         (tmp_path / f"{number:04}").write_text(f"text {number}")
     parts: list[set[str]] = []
@@ -116,7 +116,7 @@ def test_a_new_file_changes_only_the_part_in_which_it_lies(tmp_path: Path) -> No
     assert len(parts[0]) > 10 and len(parts[1] - parts[0]) <= 4 and len(parts[2] - parts[1]) <= 4
 
 
-def test_what_the_folder_ignores_stays_behind(tmp_path: Path) -> None:
+def test_ignored_files_are_not_uploaded(tmp_path: Path) -> None:
     for name in ("a.pyc", "keep.py", "sub/b.pyc", "cache/x", "cache/deep/keep", "cache/deep/y", "data/cache"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(name)
@@ -129,7 +129,7 @@ def test_what_the_folder_ignores_stays_behind(tmp_path: Path) -> None:
     assert found == [".", "cache", "cache/deep", "cache/deep/keep", "data", "data/cache", "keep.py", "sub"]
 
 
-def test_a_file_that_changes_meanwhile_is_named(tmp_path: Path, folder: Path) -> None:
+def test_file_that_changes_during_upload_is_named_in_the_error(tmp_path: Path, folder: Path) -> None:
     site: Any = Played(BundleStore(tmp_path / "store"))
     uploads = Uploads()
     uploads.folder = folder.parent
@@ -150,7 +150,7 @@ def test_a_folder_that_is_too_large_is_named_with_its_size(
     assert "volumes sync FOLDER NAME" in refusal.value.hint
 
 
-def test_links_that_lead_out_stay_behind_and_are_named(folder: Path) -> None:
+def test_external_symlinks_and_special_files_are_skipped_and_reported(folder: Path) -> None:
     (folder / "out").symlink_to("/etc/passwd")
     (folder / "in").symlink_to("./large")
     os.mkfifo(folder / "pipe")
@@ -162,7 +162,7 @@ def test_links_that_lead_out_stay_behind_and_are_named(folder: Path) -> None:
     assert found.bundle.entries == 1 + 301 + 1
 
 
-def test_a_changed_time_sends_no_content_again(tmp_path: Path, folder: Path) -> None:
+def test_changed_mtime_does_not_upload_content_again(tmp_path: Path, folder: Path) -> None:
     site: Any = Played(BundleStore(tmp_path / "store"))
     first = uploading.upload_path(site, folder, "top", dated=True)
     for path in folder.iterdir():
@@ -208,19 +208,19 @@ def test_private_files_are_named_before_they_are_sent(
     assert "the folder ./app is sent with .env, .venv/, api/.env.local, out/\n" in capfd.readouterr().err
 
 
-def test_files_that_stay_behind_cause_no_warning(project: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_ignored_private_files_cause_no_warning(project: Path, capfd: pytest.CaptureFixture[str]) -> None:
     (project / "app" / ".dockerignore").write_text("**/.env*\n.venv\n")
     translated(project, "build: ./app")
     assert not capfd.readouterr().err
 
 
-def test_a_mounted_file_travels_with_its_time(project: Path) -> None:
+def test_mounted_file_keeps_its_mtime(project: Path) -> None:
     ensemble = translated(project, "volumes: ['./app/main.py:/main.py:ro']")
     (file,) = ensemble.allocations["web"].workload.document()["files"]
     assert file["bundle"] == scan_into_bundle(project / "app" / "main.py", dated=True, owned=True).digest
 
 
-def test_a_short_text_has_its_time_except_for_earlier_releases() -> None:
+def test_inline_file_includes_its_mtime_except_for_earlier_releases() -> None:
     file = {"path": "/main.py", "content": "print(1)", "modified": "1700000000.25"}
     resources = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": {"size": 1}}
     execution = {"type": "docker", "image": "x", "files": [file]}

@@ -8,7 +8,7 @@ from dmsweb.cli.common.output import Output
 from dmsweb.cli.deployment import waiting
 
 
-def test_a_long_step_is_named_once_in_nine_seconds(monkeypatch, capsys):
+def test_long_step_is_reported_every_nine_seconds(monkeypatch, capsys):
     clock = SimpleNamespace(now=0.0)
     monkeypatch.setattr(waiting, "time", SimpleNamespace(monotonic=lambda: clock.now))
     rows = {"/allocations/": [{"name": "web", "status": "pending", "progress": "pulling its image: 40 %"}]}

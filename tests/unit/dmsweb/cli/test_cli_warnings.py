@@ -26,7 +26,7 @@ def file(tmp_path: Path) -> str:
     return str(path)
 
 
-def test_deploy_warns_first(
+def test_deploy_prints_warnings_before_submitting(
     file: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     said = []

@@ -18,7 +18,7 @@ from dmsweb.launch.control import StartingSupervisor
 
 
 @pytest.mark.parametrize(("code", "said"), [(0, ""), (3, "the worker ended with exit code 3")])
-def test_a_worker_that_ends_adds_no_document(
+def test_worker_exit_prints_no_json_document(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], code: int, said: str
 ) -> None:
     monkeypatch.setattr("signal.signal", lambda *_: None)
@@ -32,7 +32,7 @@ def test_a_worker_that_ends_adds_no_document(
 
 
 @pytest.mark.parametrize(("past", "refused"), [("site", True), ("joined", False), ("left", False)])
-def test_the_home_of_a_stopped_site_on_postgresql_joins_no_other(
+def test_worker_refuses_to_join_from_the_home_of_a_stopped_postgresql_site(
     tmp_path, monkeypatch, capsys, past, refused
 ):
     (home := Home(tmp_path)).create()

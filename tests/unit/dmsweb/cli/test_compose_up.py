@@ -13,7 +13,7 @@ from dmsweb.cli.familiar import up
 
 
 @pytest.mark.parametrize("refused", ["poll", "stop"])
-def test_a_refusal_ends_the_logs_and_is_told(monkeypatch: pytest.MonkeyPatch, refused: str) -> None:
+def test_site_error_ends_log_following_and_is_raised(monkeypatch: pytest.MonkeyPatch, refused: str) -> None:
     session, refusal = Mock(interrupted=False), Refusal("busy", "try again", status=503)
     session.deployment.return_value = {"id": "abc", "status": "Running"}
     session.prepare_retry.return_value = False

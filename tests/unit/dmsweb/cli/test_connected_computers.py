@@ -158,7 +158,7 @@ ENDS = {
 
 
 @pytest.mark.parametrize("how", ENDS)
-def test_a_computer_leaves_with_the_right(scene: Scene, how: str) -> None:
+def test_computer_is_disconnected_when_its_user_loses_access(scene: Scene, how: str) -> None:
     key = scene.connect(Name="laptop")["PublicKey"]
     disconnect_stale_clients(timezone.now())
     assert scene.admitted() == {key}
@@ -217,7 +217,7 @@ def test_a_computer_does_not_outlast_the_api_token_that_connects_it(scene: Scene
     assert scene.listed("bob") == []
 
 
-def test_any_text_is_a_key_in_its_one_spelling_or_is_refused() -> None:
+def test_wireguard_key_is_normalized_or_refused() -> None:
     chance = random.Random(37)
     for _ in range(500):
         key = base64.b64encode(chance.randbytes(32)).decode()
@@ -291,7 +291,7 @@ def three_machines(scene: Scene) -> None:
     )
 
 
-def test_the_api_says_which_way_it_is_how_fast_and_since_when_there_is_none(scene: Scene) -> None:
+def test_api_reports_link_type_round_trip_time_and_outage_start(scene: Scene) -> None:
     three_machines(scene)
     network = scene.ask("charlie", NETWORK)
     assert [
@@ -305,7 +305,7 @@ def test_the_api_says_which_way_it_is_how_fast_and_since_when_there_is_none(scen
     assert {"Name": "db", "Network": "default", "Address": "10.216.2.18", "Machine": "b"} in network["Names"]
 
 
-def test_the_page_and_the_command_say_it_too(
+def test_page_and_command_show_link_type_and_round_trip_time(
     scene: Scene, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     three_machines(scene)

@@ -33,7 +33,7 @@ nodes: {n: {allocations: [web, two]}}
 """
 
 
-def test_a_digest_takes_the_place_of_each_folder(tmp_path: Path) -> None:
+def test_build_folders_are_replaced_by_their_digests(tmp_path: Path) -> None:
     (tmp_path / "app").mkdir()
     (tmp_path / "other").mkdir()
     uploads = Uploads()
@@ -51,7 +51,7 @@ def test_a_digest_takes_the_place_of_each_folder(tmp_path: Path) -> None:
     assert "the folder './app' is not here" in first.message and second.line == 9
 
 
-def test_the_dockerfile_travels_even_if_it_is_ignored(tmp_path: Path) -> None:
+def test_dockerfile_is_uploaded_even_if_ignored(tmp_path: Path) -> None:
     (tmp_path / ".dockerignore").write_text("*\n")
     ignored = IgnoreRules.for_build(make_ignore_file_reader(tmp_path), "docker/web")
     paths = (b"secret", b"docker/other", b"docker/web")
@@ -75,7 +75,7 @@ def written(top: Path, files: dict[str, str]) -> Path:
         ({"Dockerfile.dockerignore": "tls\nDocker*", ".dockerignore": "data"}, ["data/a"]),
     ],
 )
-def test_an_image_gets_nothing_that_docker_leaves_out(
+def test_build_context_excludes_what_docker_would_ignore(
     tmp_path: Path, files: dict[str, str], left: list[str], by_command_line: bool
 ) -> None:
     top = written(
@@ -91,7 +91,7 @@ def test_an_image_gets_nothing_that_docker_leaves_out(
     assert folder.read("Dockerfile") == b"FROM x"
 
 
-def test_a_changed_time_changes_a_mounted_folder_but_builds_nothing_again(tmp_path: Path) -> None:
+def test_changed_mtime_changes_the_mount_digest_but_not_the_build_digest(tmp_path: Path) -> None:
     written(tmp_path, {"Dockerfile": "FROM x", "source": ""})
     digests = []
     for time in (1, 2):
@@ -103,7 +103,7 @@ def test_a_changed_time_changes_a_mounted_folder_but_builds_nothing_again(tmp_pa
     assert digests[0][0] != digests[1][0] and digests[0][1] == digests[1][1]
 
 
-def test_a_hostile_pattern_is_judged_and_a_wrong_one_is_named() -> None:
+def test_pathological_ignore_pattern_terminates_and_an_invalid_one_is_reported() -> None:
     assert not IgnorePatterns(b"*a" * 200 + b"b\n" + b"**/" * 30_000 + b"c", "x").matches("a" * 250)
     with pytest.raises(Refusal, match=r"\.dockerignore, line 2: '\[a' is no pattern"):
         IgnorePatterns(b"a\n[a", ".dockerignore")

@@ -26,7 +26,7 @@ from workers.executors.process.cgroups import DELEGATE, ONLY_ROOT
         ("Join the group.", DELEGATE, "Join the group"),
     ],
 )
-def test_a_user_without_an_executor_gets_one_step(
+def test_missing_executor_gives_one_suggested_fix(
     monkeypatch: pytest.MonkeyPatch, for_docker: str, for_sandbox: str, step: str
 ) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)

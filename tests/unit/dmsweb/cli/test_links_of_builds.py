@@ -24,7 +24,7 @@ from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import ensure_bundle_tree
 
 
-def test_only_a_build_gets_a_link_that_leads_out(tmp_path: Path) -> None:
+def test_external_symlink_is_included_only_in_build_contexts(tmp_path: Path) -> None:
     top, store = tmp_path / "top", BundleStore(tmp_path / "store")
     (top / "enabled").mkdir(parents=True)
     (top / "enabled/site").symlink_to("/etc/available/site")
@@ -42,7 +42,7 @@ def test_only_a_build_gets_a_link_that_leads_out(tmp_path: Path) -> None:
         assert not any(entry.issym() for entry in archive)
 
 
-def test_nothing_lies_behind_such_a_link() -> None:
+def test_external_symlink_with_entries_below_it_is_dropped() -> None:
     entries = [
         BundleEntry(ROOT, FOLDER, links=((b"a", b"/etc"),)),
         BundleEntry(b"a", FOLDER),

@@ -110,7 +110,7 @@ def keys_in(answer: object) -> list[str]:
     return re.findall(r".{0,80}web~2", re.sub(r'("instance": |data-instance=)"[^"]*"', "", text))
 
 
-def test_no_list_of_the_api_shows_the_key_of_an_instance(moved: Moved) -> None:
+def test_api_lists_do_not_expose_instance_keys(moved: Moved) -> None:
     moved.call("/dms/node/allocation/exec", EnsembleID="shop", Command=["ls"])
     paths = json.loads((settings.BASE_DIR / "docs/openapi.json").read_text())["paths"]
     alice, naming = moved.people.client("alice"), set()
@@ -122,14 +122,14 @@ def test_no_list_of_the_api_shows_the_key_of_an_instance(moved: Moved) -> None:
     assert naming >= {"allocations", "events", "exec-sessions", "reservations", "ports"}
 
 
-def test_behaviors_answer_with_the_id(moved: Moved) -> None:
+def test_behaviors_return_the_stable_allocation_id(moved: Moved) -> None:
     for path, asked in ASKED.items():
         answer = moved.call(path, **asked)
         assert moved.id in json.dumps(answer) and not keys_in(answer), path
     assert Allocation.objects.get(pk=moved.new.pk).desired == "stop"
 
 
-def test_the_id_reaches_the_new_instance(moved: Moved) -> None:
+def test_allocation_id_resolves_to_the_new_instance(moved: Moved) -> None:
     row = moved.get(f"/allocations/{moved.id}/")
     assert (row["id"], row["instance"], row["replaces"]) == (moved.id, f"{moved.id}~2", f"{moved.id}~1")
     assert (row["node"], row["desired"], row["version"]) == (moved.new.node.name, "run", 1)
@@ -182,7 +182,7 @@ def test_a_replaced_instance_can_be_read_by_the_same_rights(moved: Moved) -> Non
 
 
 @pytest.mark.parametrize("verb", ["stop", "restart"])
-def test_a_replaced_instance_takes_no_wish(moved: Moved, verb: str) -> None:
+def test_replaced_instance_refuses_control_requests(moved: Moved, verb: str) -> None:
     answer = moved.post(f"/allocations/{moved.id}~1/{verb}/")
     assert (answer.status_code, answer.json()["hint"]) == (409, "name it without ~1")
     with pytest.raises(Refusal, match="serves now"):
@@ -207,7 +207,7 @@ def test_attempt_of_a_started_instance_is_its_own_even_if_its_predecessor_counte
     assert dms(logs.logs, "shop", "web", "--attempt", "2") == f"{moved.new.node.name} attempt 2\n"
 
 
-def test_a_ticket_for_a_port_outlasts_the_move(moved: Moved) -> None:
+def test_port_ticket_stays_valid_after_the_move(moved: Moved) -> None:
     bob = moved.people.identity("bob")
     assert find_port_refusal(bob, PortTicket(bob.pk, moved.old.pk, 80, site=False)) is None
     assert [copy.key for copy in resolve_service_route(moved.old.deployment_id, "web").copies] == [
@@ -231,7 +231,7 @@ def test_stop_waits_for_the_end_of_one_allocation(
     assert dms(control.stop, "shop", "web", "--wait") == "web of shop has ended\n"
 
 
-def test_a_wish_for_a_silent_site_says_that_it_waits(people: Any, dms: Any) -> None:
+def test_request_to_an_unreachable_site_is_reported_as_pending(people: Any, dms: Any) -> None:
     spread = Spread(people)
     assert "db of wide will restart once lab answers again" in dms(control.restart, "wide", "db")
     told = dms(control.stop, "wide", "db", "--wait", "--timeout", "0", code=3)
@@ -241,7 +241,7 @@ def test_a_wish_for_a_silent_site_says_that_it_waits(people: Any, dms: Any) -> N
     assert dms(control.start, "wide", "db") == "starting db of wide, once lab answers again\n"
 
 
-def test_a_start_takes_back_a_stop_that_is_not_over(moved: Moved, dms: Any) -> None:
+def test_start_cancels_an_unfinished_stop(moved: Moved, dms: Any) -> None:
     dms(control.stop, "shop", "web")
     assert dms(control.start, "shop", "web") == "starting web of shop\n"
     world.ended(moved.new, "stopped")
@@ -255,14 +255,14 @@ def test_a_start_takes_back_a_stop_that_is_not_over(moved: Moved, dms: Any) -> N
     )
 
 
-def test_a_service_is_not_up_while_its_next_attempt_is_only_wished(moved: Moved, dms: Any) -> None:
+def test_service_is_not_ready_while_its_restart_is_only_requested(moved: Moved, dms: Any) -> None:
     Allocation.objects.filter(pk=moved.new.pk).update(up_at=timezone.now())
     assert "timed_out" not in waiting.wait_for_deployment(Session(), moved.deployment.pk, 0)
     dms(control.restart, "shop")
     assert waiting.wait_for_deployment(Session(), moved.deployment.pk, 0)["timed_out"]
 
 
-def test_pages_show_the_id_and_fold_the_replaced_instance_away(moved: Moved) -> None:
+def test_pages_show_the_allocation_id_and_collapse_the_replaced_instance(moved: Moved) -> None:
     alice, key = moved.people.client("alice"), moved.deployment.pk
     page = alice.get(f"/deployments/{key}/details/").content.decode()
     fold = page.partition('id="replaced"')[2].partition("</details>")[0]
@@ -275,7 +275,7 @@ def test_pages_show_the_id_and_fold_the_replaced_instance_away(moved: Moved) -> 
         assert (answer.status_code, keys_in(answer.content)) == (200, []), path
 
 
-def test_an_instance_that_stands_by_says_what_it_waits_for(people: Any, dms: Any) -> None:
+def test_standby_instance_shows_what_it_waits_for(people: Any, dms: Any) -> None:
     deployment = people.deploy(status="Provisioning")
     instance_row(deployment, people.node, desired="standby", prepared_at=timezone.now())
     page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
@@ -284,7 +284,7 @@ def test_an_instance_that_stands_by_says_what_it_waits_for(people: Any, dms: Any
     assert "Standby" in dms(lists.get, "allocations")
 
 
-def test_the_info_of_many_versions_asks_as_many_queries_as_that_of_one(moved: Moved) -> None:
+def test_info_query_count_is_independent_of_the_number_of_versions(moved: Moved) -> None:
     def queries() -> int:
         with CaptureQueriesContext(connection) as asked:
             moved.call("/dms/node/deployment/info", ID="shop", IncludeReplaced=True)

@@ -36,7 +36,9 @@ def test_option_and_its_reset_exclude_each_other() -> None:
         build_reset_fields(["on"], on="gpu-pc", own_machines=False, max_runtime=None)
 
 
-def test_only_a_terminal_without_yes_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_discarding_files_is_confirmed_only_on_a_terminal_without_yes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(sys, "stderr", Terminal())
     monkeypatch.setattr(sys, "stdin", io.StringIO("n\n"))
     confirm_discarding_files(Session(), ["db"], yes=False)

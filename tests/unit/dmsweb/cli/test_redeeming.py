@@ -63,7 +63,7 @@ def listening(key: PrivateKey, tls: Path) -> Iterator[str]:
 
 
 @pytest.mark.django_db
-def test_the_link_of_a_machine_holds_for_a_certificate_of_the_site_s_own(
+def test_worker_invitation_is_redeemed_at_a_site_with_a_self_signed_certificate(
     settings: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     key = PrivateKey.generate()

@@ -89,7 +89,7 @@ def test_python_program_without_callback_is_warned(tmp_path: Path, caplog: pytes
     assert "app is sent with .env" in caplog.text
 
 
-def test_browser_has_the_same_expressions() -> None:
+def test_browser_uses_the_same_private_file_patterns() -> None:
     script = (ROOT / "static/dms/private.js").read_text()
     for name in ("PRIVATE_NAME", "SUSPECT_PATH", "CREDENTIALS"):
         assert f"const {name} = /{getattr(private_files, name).pattern}/i;" in script

@@ -97,7 +97,7 @@ def test_forked_process_opens_its_own_connection(client: Client) -> None:
 
 
 @pytest.mark.slow
-def test_clients_jobs_and_failures_pass_between_processes(client: Client) -> None:
+def test_clients_jobs_and_failures_can_be_passed_between_processes(client: Client) -> None:
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as processes:
         jobs = list(processes.map(Client.get, repeat(client), ["first", "second"], timeout=TIMEOUT_S))
         failure = processes.submit(Job.wait, jobs[1]).exception(TIMEOUT_S)
@@ -107,7 +107,9 @@ def test_clients_jobs_and_failures_pass_between_processes(client: Client) -> Non
 
 
 @pytest.mark.parametrize("make_copy", COPIERS)
-def test_copied_exceptions_keep_everything(client: Client, make_copy: Callable[[Refusal], Refusal]) -> None:
+def test_copied_exceptions_keep_type_message_and_attributes(
+    client: Client, make_copy: Callable[[Refusal], Refusal]
+) -> None:
     job = client.get("train")
     for original in (
         Refusal("full", "the disk is full", status=507, hint="free some space", needed=3),

@@ -139,7 +139,7 @@ def test_each_reason_to_wait_is_reported_once(scene: Scene) -> None:
     assert scene.messages == [offline, f"waiting: {paused}"]
 
 
-def test_lost_log_of_a_replaced_instance_is_a_message_and_of_the_last_one_an_error(scene: Scene) -> None:
+def test_lost_log_gives_a_message_for_a_replaced_instance_and_an_error_for_the_last(scene: Scene) -> None:
     lines = follow_after_first_line(scene)
     scene.site.switch_off("gaming-pc")
     scene.site.start_attempt("laptop")

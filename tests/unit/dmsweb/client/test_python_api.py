@@ -122,7 +122,7 @@ def test_saved_token_goes_only_to_its_own_site(url: str, tmp_path: Path) -> None
     ("status", "outage_timeout", "timeout", "goes_on"),
     [(502, 600, None, True), (502, 0, None, False), (502, 600, 0, False), (404, 600, None, False)],
 )
-def test_wait_outlasts_only_an_outage_within_its_limits(
+def test_wait_survives_an_outage_only_within_its_limits(
     url: str,
     monkeypatch: pytest.MonkeyPatch,
     status: int,

@@ -18,7 +18,7 @@ SERVERS = st.tuples(
 
 
 @given(WORDS, WORDS, WORDS, st.lists(SERVERS, min_size=1, max_size=4))
-def test_an_address_means_what_it_means_to_libpq(user, password, name, servers):
+def test_database_url_is_parsed_as_libpq_parses_it(user, password, name, servers):
     login = f"{quote(user, safe='')}:{quote(password, safe='')}"
     listed = ",".join(f"{host}:{port}" for host, port in servers)
     url = f"postgresql://{login}@{listed}/{quote(name, safe='')}?sslmode=require"
@@ -26,7 +26,7 @@ def test_an_address_means_what_it_means_to_libpq(user, password, name, servers):
 
 
 @given(st.text(max_size=30))
-def test_any_text_is_read_or_refused_without_its_password(text):
+def test_any_url_is_parsed_or_refused_without_leaking_its_password(text):
     try:
         assert DatabaseAddress.parse(f"postgresql://dms:S3cr3t{text}").servers
     except ValueError as error:
@@ -34,7 +34,7 @@ def test_any_text_is_read_or_refused_without_its_password(text):
 
 
 @pytest.mark.parametrize("url", ["postgres://a,b:6432/dms", "postgresql:///dms?host=a,b&port=6432"])
-def test_a_single_port_counts_for_all_servers(url):
+def test_single_port_applies_to_all_servers(url):
     assert DatabaseAddress.parse(url).servers == (DatabaseServer("a", "6432"), DatabaseServer("b", "6432"))
 
 

@@ -148,7 +148,7 @@ def move(aliases: dict[str, str]) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.long
-def test_every_row_of_every_table_arrives_as_it_was_or_nothing_does(aliases):
+def test_sqlite_import_copies_every_row_unchanged_or_nothing(aliases):
     event = next(model for model in TABLES if model._meta.label == "node.NodeEvent")
     peer = next(model for model in TABLES if model._meta.label == "node.Peer")
     gone = event._base_manager.using("old-default").create(pk=MANY, node_id=uuid.UUID(int=1), at=TIMES[0])

@@ -38,7 +38,7 @@ NAMES = ["python", "redis", "disk", "ports", "memory", "priority", "clock", "pro
 NAMES += ["network_programs", "user_namespaces", "sandbox", "vm", "gpu", "libp2p", "oidc"]
 
 
-def test_every_check_has_its_members(tmp_path: Path) -> None:
+def test_every_check_has_a_detail_and_failures_have_cost_and_hint(tmp_path: Path) -> None:
     checks = run_machine_checks(Home(tmp_path / "home"))
     # These two are checked only where an engine answers.
     assert [check.name for check in checks if check.name not in ("limits", "networks")] == NAMES
@@ -68,7 +68,9 @@ def test_doctor_looks_for_the_programs_that_the_images_need() -> None:
     assert programs.FIREWALL.items() <= watchdog.IMAGE.needed.items()
 
 
-def test_a_docker_host_that_does_not_answer(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_unreachable_docker_host_is_reported_with_a_hint(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/none.sock")
     check = containers.check_engine()
     assert not check.ok
@@ -113,13 +115,13 @@ def test_rootless_socket_is_found_as_the_node_finds_it(engine_facts, tmp_path):
     assert setups.check_rootless(tmp_path).ok
 
 
-def test_snap_is_recognised(engine_facts):
+def test_docker_installed_as_snap_is_reported(engine_facts):
     assert setups.check_snap() is None
     engine_facts["DockerRootDir"] = "/var/snap/docker/common/var-lib-docker"
     assert "apt-get install docker.io" in setups.check_snap().hint
 
 
-def test_ufw_is_a_finding_where_docker_bypasses_it(engine_facts, monkeypatch, tmp_path):
+def test_doctor_warns_when_docker_bypasses_ufw(engine_facts, monkeypatch, tmp_path):
     monkeypatch.delenv("DMS_PORTS_BIND", raising=False)
     write_file(tmp_path / "etc/ufw/ufw.conf", "# ENABLED=yes\nENABLED=no\n")
     assert setups.check_ufw(tmp_path) is None
@@ -154,13 +156,15 @@ def test_wsl_needs_systemd_a_linux_home_and_no_linux_driver(tmp_path):
         ("instanceIdleTimeout=-1\n", False),
     ],
 )
-def test_wsl_must_outlive_its_last_terminal(tmp_path, wslconfig, keeps_running):
+def test_doctor_warns_if_wsl_stops_with_its_last_terminal(tmp_path, wslconfig, keeps_running):
     write_file(tmp_path / "mnt/c/Users/desktop.ini", "")
     write_file(tmp_path / "mnt/c/Users/alice/.wslconfig", wslconfig)
     assert ("wsl_idle" not in list_wsl_hints(tmp_path)) == keeps_running
 
 
-def test_something_else_on_the_socket(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_socket_that_is_not_a_docker_engine_is_reported(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.delenv("DOCKER_HOST", raising=False)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "closed.sock"))
@@ -168,7 +172,7 @@ def test_something_else_on_the_socket(monkeypatch: pytest.MonkeyPatch, tmp_path:
     assert "refused" in containers.check_engine().detail
 
 
-def test_the_group_is_named_when_the_socket_may_not_be_opened(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_socket_permission_error_suggests_joining_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
     def refused(path: str) -> None:
         raise PermissionError(13, "Permission denied")
 
@@ -190,7 +194,7 @@ def test_the_group_is_named_when_the_socket_may_not_be_opened(monkeypatch: pytes
         ({"ALL_PROXY": "http://p:1", "NO_PROXY": "localhost"}, False),
     ],
 )
-def test_a_proxy_must_not_catch_this_machine(
+def test_proxy_check_fails_if_localhost_is_not_excluded(
     monkeypatch: pytest.MonkeyPatch, environment: dict[str, str], ok: bool
 ) -> None:
     for name in ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"):
@@ -201,7 +205,7 @@ def test_a_proxy_must_not_catch_this_machine(
     assert host.check_proxy().ok is ok
 
 
-def test_a_taken_port_is_found(tmp_path: Path) -> None:
+def test_port_in_use_fails_the_port_check(tmp_path: Path) -> None:
     home = Home(tmp_path)
     home.create()
     with socket.create_server(("127.0.0.1", 0)) as other:
@@ -211,7 +215,7 @@ def test_a_taken_port_is_found(tmp_path: Path) -> None:
     assert host.check_port(home).ok
 
 
-def test_no_redis_stops_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_redis_fails_a_required_check(monkeypatch: pytest.MonkeyPatch) -> None:
     def none() -> str:
         raise StartupError("no Redis", "install redis-server")
 
@@ -221,13 +225,15 @@ def test_no_redis_stops_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (check.ok, check.needed, check.hint) == (False, True, "install redis-server")
 
 
-def test_a_disk_below_the_least_is_needed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_too_little_free_disk_fails_a_required_check(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("shutil.disk_usage", lambda path: type("Usage", (), {"free": 1 << 20})())
     check = host.check_disk(Home(tmp_path / "a" / "b"))
     assert (check.ok, check.needed) == (False, True)
 
 
-def test_no_sandbox_says_which_step_failed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_unavailable_sandbox_reports_the_failing_step(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     assert not sandbox.check_user_namespaces().ok
     found = sandbox.check_sandbox()
@@ -236,7 +242,7 @@ def test_no_sandbox_says_which_step_failed(monkeypatch: pytest.MonkeyPatch, tmp_
     assert "apt-get install bubblewrap" in found.hint
 
 
-def test_a_sandbox_whose_limits_cannot_be_set_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sandbox_check_fails_without_delegated_cgroups(monkeypatch: pytest.MonkeyPatch) -> None:
     """Root runs nothing without control groups, and other users run only the work of their own site."""
 
     def none(*_: object, **__: object) -> None:
@@ -261,7 +267,7 @@ def test_a_sandbox_whose_limits_cannot_be_set_does_not_count(monkeypatch: pytest
         ("user/max_user_namespaces", "100", "a container"),
     ],
 )
-def test_the_advice_for_namespaces_changes_only_what_forbids_them(
+def test_user_namespace_advice_names_only_the_blocking_setting(
     tmp_path: Path, setting: str, value: str, said: str
 ) -> None:
     require("bwrap")
@@ -272,7 +278,7 @@ def test_the_advice_for_namespaces_changes_only_what_forbids_them(
     assert advice.count("sysctl") == (value == "0")
 
 
-def test_the_manual_has_the_profile_that_doctor_gives() -> None:
+def test_manual_contains_the_apparmor_profile_that_doctor_suggests() -> None:
     assert (
         f"'{namespaces.format_apparmor_profile(Path('/usr/bin/bwrap'))}'"
         in (ROOT / "docs/operating/machines.md").read_text()
@@ -288,7 +294,7 @@ def test_namespaces_count_as_allowed_if_only_bubblewrap_may_make_them(
     assert sandbox.check_user_namespaces().ok
 
 
-def test_a_redis_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_redis_is_reported_with_a_hint(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REDIS_URL", "unix:///nowhere/redis.sock")
     check = host.check_broker()
     assert not check.ok
@@ -348,13 +354,13 @@ def test_limits_that_the_engine_cannot_apply_are_named(
     assert containers.check_limits() is None  # nothing answers any more
 
 
-def test_a_real_engine_takes_the_limits_and_keeps_nothing_of_the_trial() -> None:
+def test_limits_check_passes_on_a_real_engine_and_cleans_up() -> None:
     require("docker")
     check = containers.check_limits()
     assert check and check.ok
 
 
-def test_a_gpu_without_the_toolkit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gpu_check_passes_without_the_nvidia_toolkit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", lambda name: None)
     # As newer engines say it, with or without the toolkit.
     facts: dict[str, object] = {"Runtimes": {"runc": {}}, "CDISpecDirs": ["/etc/cdi", "/var/run/cdi"]}
@@ -367,7 +373,7 @@ def test_a_gpu_without_the_toolkit(monkeypatch: pytest.MonkeyPatch) -> None:
     assert gpu._check_nvidia().ok
 
 
-def test_a_command_that_hangs_or_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_or_missing_command_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr("dmsweb.launch.doctor.check.TIMEOUT_S", 0.05)
         assert find_command_error(["sleep", "5"]) == "sleep does not answer"
@@ -375,7 +381,7 @@ def test_a_command_that_hangs_or_is_missing(monkeypatch: pytest.MonkeyPatch) -> 
     assert find_command_error(["true"]) is None
 
 
-def test_the_identity_provider(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_identity_provider_check_reports_each_misconfiguration(monkeypatch: pytest.MonkeyPatch) -> None:
     def told(**changes: str) -> str:
         for name, value in changes.items():
             monkeypatch.setenv(f"DMS_OIDC_{name}", value)
@@ -398,13 +404,13 @@ def test_the_identity_provider(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "is no address" in told(ISSUER="id.example")
 
 
-def test_doctor_asks_for_the_programs_of_which_routers_are_made():
+def test_doctor_checks_for_the_programs_that_the_router_image_needs():
     # The doctor runs before the environment exists, so it cannot import the executors' lists.
     assert (programs.ROUTER, programs.CARRIER) == (router.PROGRAMS, router.WIREGUARD_GO)
     assert programs.FIREWALL.items() <= watchdog.IMAGE.needed.items()
 
 
-def test_a_setting_of_a_mechanism_that_is_gone_is_accepted_and_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retired_setting_is_reported_without_blocking_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     assert host.check_retired_settings() is None
     monkeypatch.setenv("DMS_STEP_LEASE_S", "3600")
     check = host.check_retired_settings()

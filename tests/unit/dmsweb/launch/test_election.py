@@ -35,7 +35,7 @@ def tell(supervisor, outcome):
     return supervisor._election.elector
 
 
-def test_a_host_that_hears_of_its_successor_after_its_role_has_ended_resigns(supervisor):
+def test_former_host_resigns_when_it_learns_of_its_successor(supervisor):
     elector = tell(supervisor, ElectionOutcome(term=3, until_s=read_boot_clock_s() + 60, hands_over=True))
     assert supervisor._wait_for_role() is None
     elector.terminate.assert_called_once()

@@ -33,7 +33,7 @@ def rules(answer):
     return {one["Name"]: [one["Reach"], *one["Inherited"], *one["Allowed"]] for one in answer["Rules"]}
 
 
-def test_rules_are_set_shown_and_taken_back(people):
+def test_firewall_rules_can_be_set_listed_and_removed(people):
     site("lab")
     assert rules(ask(people, STATUS)) == {"own": ["everything"], "guests": ["internet"]}
     ask(people, SET, Allow=["10.0.0.5/32:3128/TCP"])
@@ -54,14 +54,14 @@ def test_rules_are_set_shown_and_taken_back(people):
         ({"Reach": "nothing", "Withdraw": ["10.0.0.5"]}, "Withdraw", "does not allow 10.0.0.5 for guests"),
     ],
 )
-def test_a_wrong_rule_changes_nothing_and_says_where(people, payload, member, said):
+def test_invalid_rule_is_refused_with_its_field_and_changes_nothing(people, payload, member, said):
     with pytest.raises(Refusal, match=said) as refused:
         ask(people, SET, **payload)
     assert [reason.path for reason in refused.value.reasons] == [member]
     assert not FirewallRule.objects.exists()
 
 
-def test_a_site_gains_no_rule_by_calling_itself_own(people):
+def test_site_named_own_does_not_get_the_rule_for_own_work(people):
     did = site("own").did
     ask(people, SET, For="own", Allow=["10.0.0.5"])
     answer = ask(people, SET, For=did, Allow=["10.0.0.6"])
@@ -86,7 +86,7 @@ def test_changes_are_in_the_audit_log(people):
     assert accepted.changes[0]["after"] == {"firewall_waived_by": "alice"}
 
 
-def test_doctor_says_why_it_fails_and_what_it_does_not_cover(people):
+def test_doctor_reports_firewall_failures_and_uncovered_guests(people):
     record_firewall_verification(people.node, FirewallVerification(True))
     assert check_firewall_status(ask(people, STATUS)).ok
     record_firewall_verification(people.node, FirewallVerification(True, uncovered=("ab" * 32,)))
@@ -112,7 +112,7 @@ def test_the_page_changes_rules_for_admins_only(people):
     assert list(FirewallRule.objects.values_list("reach", "allowed")) == [("nothing", ["10.0.0.6:80"])]
 
 
-def test_the_page_accepts_a_failure_only_with_the_sentence_ticked(people):
+def test_accepting_a_firewall_failure_requires_the_confirmation_checkbox(people):
     path, alice = f"/nodes/{people.node.pk}/firewall/", people.client("alice")
     record_firewall_verification(people.node, BROKEN)
     assert b"declines containers" in alice.post(path, {"accept": "1"}, follow=True).content
@@ -120,14 +120,14 @@ def test_the_page_accepts_a_failure_only_with_the_sentence_ticked(people):
     assert b"declines containers" in alice.post(path, {"accept": "0"}, follow=True).content
 
 
-def test_the_pages_of_the_machine_tell_of_uncovered_guests(people):
+def test_machine_pages_list_guests_that_the_firewall_does_not_cover(people):
     record_firewall_verification(people.node, FirewallVerification(True, uncovered=("ab" * 32,)))
     alice = people.client("alice")
     assert b"does not cover 1 deployment." in alice.get(f"/nodes/{people.node.pk}/").content
     assert f'href="/deployments/{"ab" * 32}/"' in alice.get(f"/nodes/{people.node.pk}/firewall/").text
 
 
-def test_the_page_for_inviting_says_what_guests_really_reach(people, settings):
+def test_invitation_page_describes_what_guests_can_reach(people, settings):
     def said():
         return (
             people.client("alice").get("/peers/").text.partition('id="guests-reach">')[2].partition("</p>")[0]
@@ -145,7 +145,7 @@ def test_the_page_for_inviting_says_what_guests_really_reach(people, settings):
     assert "no firewall guards them" in said()
 
 
-def test_the_commands_change_the_rules_and_accept_only_in_so_many_words(people, monkeypatch, capsys):
+def test_firewall_commands_change_rules_and_accept_requires_the_explicit_flag(people, monkeypatch, capsys):
     monkeypatch.setattr(Session, "call", lambda _, path, payload: ask(people, path, **payload))
     record_firewall_verification(people.node, BROKEN)
     assert run(["firewall", "allow", "10.0.0.5", "10.0.0.6"]) == 0

@@ -63,7 +63,7 @@ def started(forkable: ForkServerClient, folder: Path):
             os.close(reader)
 
 
-def test_a_fork_runs_a_program_as_a_child_of_who_asked(forkable, tmp_path):
+def test_forked_program_becomes_a_child_of_the_requesting_process(forkable, tmp_path):
     (tmp_path / "program.py").write_text(PROGRAM)
     for _ in range(3):
         process = started(forkable, tmp_path)
@@ -73,13 +73,13 @@ def test_a_fork_runs_a_program_as_a_child_of_who_asked(forkable, tmp_path):
     assert [json.loads(line) for line in lines] == [["hello", "blue", os.getpid(), True, ["--loud"]]] * 3
 
 
-def test_a_fork_has_a_name_of_its_own(forkable, tmp_path):
+def test_forked_process_has_its_own_process_name(forkable, tmp_path):
     (tmp_path / "program.py").write_text("import psutil\nprint(psutil.Process().name())\n")
     assert started(forkable, tmp_path).wait() == 0
     assert (tmp_path / "log").read_text() == "dms-program\n"
 
 
-def test_a_fork_that_is_asked_to_end_ends(forkable, tmp_path):
+def test_forked_process_can_be_terminated(forkable, tmp_path):
     (tmp_path / "program.py").write_text("import time\nprint('up', flush=True)\ntime.sleep(600)\n")
     process = started(forkable, tmp_path)
     assert process is not None
@@ -93,5 +93,5 @@ def test_a_fork_that_is_asked_to_end_ends(forkable, tmp_path):
     ["import threading, time; threading.Thread(target=time.sleep, args=(1,)).start()"],
     indirect=True,
 )
-def test_a_process_with_threads_forks_nothing(forkable, tmp_path):
+def test_process_with_threads_refuses_to_fork(forkable, tmp_path):
     assert started(forkable, tmp_path) is None

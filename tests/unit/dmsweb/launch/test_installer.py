@@ -15,7 +15,7 @@ global.timeout=
 """
 
 
-def test_the_settings_of_pip_are_passed_on(tmp_path):
+def test_pip_settings_are_translated_for_uv(tmp_path):
     settings = parse_pip_settings(LISTING.format(missing=tmp_path / "missing"))
 
     assert list(build_uv_options(settings)) == [

@@ -11,7 +11,7 @@ from dmsweb.launch.hosts.kit import HostKit, unpack_host_kit
 from dmsweb.launch.site_addresses import SharedAddresses
 
 
-def test_the_secret_that_a_home_had_before_is_kept(tmp_path):
+def test_unpacking_a_kit_backs_up_the_previous_secret(tmp_path):
     (home := Home(tmp_path)).create()
     before, key = home.get_or_create_secret("site"), PrivateKey.generate().marshal().hex()
     kit = HostKit(key=key, files={"secrets/site": "new"}, settings={}, bind="", port=8765, broker_port=6379)
@@ -20,7 +20,7 @@ def test_the_secret_that_a_home_had_before_is_kept(tmp_path):
     assert [path.read_text() for path in home.path("secrets").glob("site.before-*")] == [before]
 
 
-def test_the_key_of_the_site_whose_host_a_home_was_is_kept(tmp_path):
+def test_unpacking_a_kit_backs_up_the_previous_site_key(tmp_path):
     (home := Home(tmp_path)).create()
     keys = []
     for _ in range(2):
@@ -48,7 +48,7 @@ def test_a_kit_that_cannot_be_unpacked_leaves_the_former_key_in_its_place(tmp_pa
     assert home.path("key", "dms.json").read_text() == before
 
 
-def test_a_site_on_postgresql_that_no_supervisor_has_started_is_known(tmp_path):
+def test_unstarted_postgresql_site_is_detected_in_its_home(tmp_path):
     (home := Home(tmp_path)).create()
     assert not has_site(home)
     home.get_or_create_secret("cli-token")

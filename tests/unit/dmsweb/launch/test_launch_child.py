@@ -36,7 +36,7 @@ def ended(pid: int) -> bool:
         return True
 
 
-def test_keys_come_through_the_pipe_and_nowhere_else(tmp_path: Path) -> None:
+def test_keys_are_passed_to_the_child_only_through_the_pipe(tmp_path: Path) -> None:
     code = (
         "import os;fd=int(os.environ['DMS_KEYS_FD']);print(os.read(fd,9999).decode(), os.read(fd,1));"
         "print('secret' in str(os.environ), os.environ['MARK'])"
@@ -72,7 +72,7 @@ def test_back_off_doubles_to_its_limit_and_health_resets_it(tmp_path: Path) -> N
     assert (process.restarts, process.last_exit, process.pid) == (9, 3, None)
 
 
-def test_what_a_dead_process_left_in_its_group_ends_with_it(tmp_path: Path) -> None:
+def test_leftover_processes_in_the_group_of_a_dead_child_are_killed(tmp_path: Path) -> None:
     note = tmp_path / "pid"
     code = f"import subprocess;p=subprocess.Popen(['sleep','60']);open({str(note)!r},'w').write(str(p.pid))"
     process = child(tmp_path, code)
@@ -82,7 +82,7 @@ def test_what_a_dead_process_left_in_its_group_ends_with_it(tmp_path: Path) -> N
     wait_for(lambda: ended(left), what="the end of what was left")
 
 
-def test_stopping_is_term_then_kill(tmp_path: Path) -> None:
+def test_stop_sends_sigterm_then_sigkill(tmp_path: Path) -> None:
     code = "import signal,time;signal.signal(15,signal.SIG_IGN);print('up',flush=True);time.sleep(60)"
     process = child(tmp_path, code)
     process.start(0, {})
@@ -96,7 +96,7 @@ def test_stopping_is_term_then_kill(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["start_ticks", "pid", "state", "restarts", "last_exit"])
-def test_the_line_in_the_process_table(tmp_path: Path, name: str) -> None:
+def test_process_table_entry_has_name_pid_and_start_time(tmp_path: Path, name: str) -> None:
     process = child(tmp_path, "import time;time.sleep(60)")
     process.start(0, {})
     try:

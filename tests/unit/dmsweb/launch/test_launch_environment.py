@@ -13,7 +13,7 @@ from dmsweb.launch.environment import format_pth_line
 
 
 @pytest.mark.parametrize("locale", ["C", "C.UTF-8", "POSIX"])
-def test_a_checkout_below_any_letters_is_found_under_any_locale(tmp_path: Path, locale: str) -> None:
+def test_checkout_with_a_non_ascii_path_is_found_under_any_locale(tmp_path: Path, locale: str) -> None:
     checkout = tmp_path / "Zoë's \u6587\u4ef6"
     checkout.mkdir()
     (checkout / "found_there.py").write_text("print('found')\n")

@@ -19,7 +19,7 @@ from tests.support.site import ROOT
 SVG = '<svg\n  width="24"\n>\n  <path stroke="none" d="M0 0h24v24H0z" fill="none" />\n  <path d="M1 1" />\n</svg>\n'
 
 
-def test_a_log_is_moved_when_it_is_large_and_the_writer_goes_on(tmp_path: Path) -> None:
+def test_large_log_is_rotated_while_its_writer_continues(tmp_path: Path) -> None:
     log = tmp_path / "web.log"
     with log.open("ab", buffering=0) as writer:
         writer.write(b"a" * 100)
@@ -32,7 +32,7 @@ def test_a_log_is_moved_when_it_is_large_and_the_writer_goes_on(tmp_path: Path) 
     assert not rotate_log(tmp_path / "none.log", 1)
 
 
-def test_the_last_line_that_says_something(tmp_path: Path) -> None:
+def test_read_last_log_line_skips_blank_lines(tmp_path: Path) -> None:
     log = tmp_path / "log"
     assert read_last_log_line(log) == ""
     log.write_text("first\nValueError: bad\n\n")
@@ -54,7 +54,7 @@ def test_an_icon_that_does_not_exist_is_named(tmp_path: Path) -> None:
         build_icon_sprite(tmp_path, ["nothing"])
 
 
-def test_static_files_are_collected_anew_only_when_a_name_or_a_content_changed(tmp_path: Path) -> None:
+def test_static_folder_hash_changes_only_with_a_name_or_content(tmp_path: Path) -> None:
     one, other = tmp_path / "one", tmp_path / "other"
     for folder, when in ((one, 1_000), (other, 2_000)):
         (folder / "css").mkdir(parents=True)
@@ -67,7 +67,7 @@ def test_static_files_are_collected_anew_only_when_a_name_or_a_content_changed(t
 
 
 @pytest.mark.parametrize("told_not_to", [True, False])
-def test_the_sites_code_is_compiled_where_python_does_not_keep_what_it_compiles(
+def test_site_code_is_precompiled_when_bytecode_writing_is_disabled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, told_not_to: bool
 ) -> None:
     monkeypatch.setattr(sys, "dont_write_bytecode", told_not_to)
@@ -100,14 +100,14 @@ def test_an_environment_is_brought_up_to_date_when_the_lock_changed(
     assert made == [folder]
 
 
-def test_an_environment_that_cannot_be_written_is_one_sentence(tmp_path: Path) -> None:
+def test_unwritable_environment_raises_a_setup_error(tmp_path: Path) -> None:
     (tmp_path / "requirements.txt").write_text("a==1")
     (tmp_path / "file").write_text("")
     with pytest.raises(environment.SetupError, match="cannot write .*file"):
         environment.ensure_requirements(tmp_path / "file" / ".venv", tmp_path, "requirements.txt")
 
 
-def test_an_old_python_is_told_so() -> None:
+def test_old_python_exits_with_the_required_version() -> None:
     run = f"runpy.run_path({str(ROOT / 'dms')!r}, run_name='__main__')"
     code = f"import sys, runpy; sys.version_info = (3, 9, 1); sys.argv = ['dms']; {run}"
     done = subprocess.run(

@@ -10,7 +10,7 @@ from dmsweb.launch.listen import build_local_site_url, open_listener, resolve_wi
 from dmsweb.launch.report import StartupError
 
 
-def test_a_taken_port_is_one_sentence() -> None:
+def test_port_in_use_raises_a_startup_error() -> None:
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()
@@ -19,7 +19,7 @@ def test_a_taken_port_is_one_sentence() -> None:
             open_listener("127.0.0.1", port)
 
 
-def test_port_zero_takes_the_remembered_one_when_it_is_free() -> None:
+def test_port_zero_reuses_the_remembered_port_when_it_is_free() -> None:
     with open_listener("127.0.0.1", 0) as first:
         port = first.getsockname()[1]
         with open_listener("127.0.0.1", 0, remembered=port) as second:
@@ -42,6 +42,6 @@ def test_an_address_of_another_machine_is_refused() -> None:
         ("fe80::1", "http://[fe80::1]:80", "fe80::1"),
     ],
 )
-def test_the_address_for_this_machine(bind: str, url: str, address: str) -> None:
+def test_bind_address_resolves_to_a_local_url(bind: str, url: str, address: str) -> None:
     assert build_local_site_url(bind, 80) == url
     assert resolve_wildcard_address(bind) == address

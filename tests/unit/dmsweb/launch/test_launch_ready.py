@@ -15,7 +15,7 @@ def answer(listener: socket.socket, text: bytes) -> None:
     link.close()
 
 
-def test_it_waits_until_somebody_answers_and_asks_again_until_the_answer_is_yes() -> None:
+def test_readiness_probe_retries_until_the_site_is_ready() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         question = ReadinessProbe("127.0.0.1", listener.getsockname()[1])
         assert not question.poll_ready(0)
@@ -27,7 +27,7 @@ def test_it_waits_until_somebody_answers_and_asks_again_until_the_answer_is_yes(
         wait_for(lambda: question.poll_ready(2), what="the answer")
 
 
-def test_a_question_nobody_answers_is_asked_again() -> None:
+def test_unanswered_readiness_request_is_retried() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         question = ReadinessProbe("127.0.0.1", listener.getsockname()[1])
         assert not question.poll_ready(0)
@@ -37,7 +37,7 @@ def test_a_question_nobody_answers_is_asked_again() -> None:
         wait_for(lambda: question.poll_ready(REQUEST_TIMEOUT_S + 2), what="the answer")
 
 
-def test_nobody_listening_is_no_answer() -> None:
+def test_probe_is_not_ready_when_nothing_listens() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
     assert not ReadinessProbe("127.0.0.1", port).poll_ready(0)

@@ -20,7 +20,7 @@ def home(tmp_path: Path) -> Home:
     return home
 
 
-def test_only_one_holds_the_lock(home: Home) -> None:
+def test_only_one_supervisor_can_hold_the_lock(home: Home) -> None:
     lock = table.take_lock(home)
     assert lock is not None
     assert table.find_supervisor_pid(home) == os.getpid()
@@ -54,7 +54,7 @@ def test_damaged_files_read_as_empty(home: Home) -> None:
     assert table.kill_leftover_processes(home) == []
 
 
-def test_leftovers_end_and_strangers_with_the_same_pid_stay(home: Home) -> None:
+def test_leftover_processes_are_killed_but_reused_pids_are_spared(home: Home) -> None:
     left = subprocess.Popen(["sleep", "60"], process_group=0)
     stranger = subprocess.Popen(["sleep", "60"], process_group=0)
     try:
@@ -73,12 +73,12 @@ def test_leftovers_end_and_strangers_with_the_same_pid_stay(home: Home) -> None:
         left.kill()
 
 
-def test_the_status_of_a_home_that_does_not_exist(tmp_path: Path) -> None:
+def test_status_of_a_missing_home_is_not_running_and_creates_nothing(tmp_path: Path) -> None:
     status = control.read_site_status(Home(tmp_path / "nothing"))
     assert not status["running"]
     assert not (tmp_path / "nothing").exists()
 
 
-def test_pss_of_a_live_and_a_dead_process() -> None:
+def test_pss_is_positive_for_a_live_process_and_zero_for_a_dead_one() -> None:
     assert table.read_pss_bytes(os.getpid()) > 1 << 20
     assert table.read_pss_bytes(2**22 + 1) == 0

@@ -49,7 +49,7 @@ def waiting() -> Iterator[int]:
         process.kill()
 
 
-def test_work_that_another_process_does_for_it_counts(asking: int) -> None:
+def test_work_delegated_to_another_process_counts_as_startup_progress(asking: int) -> None:
     assert seen(asking)
 
 
@@ -58,7 +58,7 @@ def seen(*pids: int) -> bool:
     return any(working.sample(pids, now) for now in (0.0, WINDOW_S / 2, WINDOW_S))
 
 
-def test_whoever_has_work_to_do_gets_on_however_slowly(busy: int, waiting: int) -> None:
+def test_only_a_busy_process_counts_as_startup_progress(busy: int, waiting: int) -> None:
     assert seen(busy)
     assert seen(waiting, busy)
     assert not seen(waiting)
@@ -89,13 +89,13 @@ def reported(*lines: dict[str, object], pause_s: float) -> list[dict[str, object
     return found
 
 
-def test_a_start_that_gets_on_may_take_longer_than_the_limit() -> None:
+def test_start_that_makes_progress_may_exceed_the_timeout() -> None:
     lines: list[dict[str, object]] = [{"working": True}] * 6
     lines.append({"ready": "http://127.0.0.1:1"})
     assert reported(*lines, pause_s=0.25)[-1] == {"ready": "http://127.0.0.1:1"}
 
 
-def test_one_that_does_not_ends_with_the_place_that_says_why() -> None:
+def test_start_without_progress_fails_and_points_to_the_logs() -> None:
     (fault,) = reported(pause_s=0)
     assert "made no progress for 1 s" in str(fault["fault"])
     assert "/logs" in str(fault["hint"])

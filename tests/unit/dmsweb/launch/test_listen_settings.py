@@ -136,7 +136,7 @@ def test_lost_address_is_reported_until_loopback_is_chosen(running_home):
     assert check_port(running_home).ok
 
 
-def test_host_that_follows_is_compared_with_its_membership(running_home):
+def test_follower_host_compares_listen_options_with_its_membership(running_home):
     table.write_json(running_home.path("run", "site.json"), {"url": "https://127.0.0.3:9000", "leads": False})
     membership.write(running_home, membership.Membership("peer", "127.0.0.2", "127.0.0.2", 9000))
     listen_settings.confirm_running_settings(running_home, ListenOptions("127.0.0.2", 9000))

@@ -43,7 +43,7 @@ def checkout(tmp_path):
     return tmp_path
 
 
-def test_a_failure_is_kept_with_its_reason_and_not_repeated_at_each_start(tries, checkout, capsys):
+def test_install_failure_is_recorded_and_not_retried_at_each_start(tries, checkout, capsys):
     folder = checkout / ".venv"
     assert "no gmp.h" in p2p_packages.ensure_installed(folder, checkout)
     assert "only HTTPS" in capsys.readouterr().err
@@ -52,7 +52,7 @@ def test_a_failure_is_kept_with_its_reason_and_not_repeated_at_each_start(tries,
     assert "no gmp.h" in p2p_packages.describe_why_missing(checkout)
 
 
-def test_it_is_tried_again_when_the_lock_or_what_compiling_takes_has_changed(tries, checkout, monkeypatch):
+def test_install_is_retried_when_the_lock_or_build_tools_change(tries, checkout, monkeypatch):
     folder = checkout / ".venv"
     p2p_packages.ensure_installed(folder, checkout)
     (checkout / p2p_packages.LOCK).write_text("libp2p==0.8.2\n")
@@ -66,7 +66,7 @@ def test_it_is_tried_again_when_the_lock_or_what_compiling_takes_has_changed(tri
     assert not p2p_packages.get_failure_path(folder).exists()
 
 
-def test_what_failed_for_another_reason_is_tried_again_after_a_while(tries, checkout, monkeypatch):
+def test_transient_install_failure_is_retried_after_a_delay(tries, checkout, monkeypatch):
     folder = checkout / ".venv"
     lacking = ["Python.h"]
     monkeypatch.setattr(p2p_packages, "_list_missing_build_tools", lambda: lacking)
@@ -93,7 +93,7 @@ def test_nothing_is_installed_where_the_network_is_off(tries, checkout, monkeypa
     assert "off" in network.check_libp2p_packages().detail
 
 
-def test_doctor_says_what_a_lack_costs_and_how_to_mend_it(tries, checkout, monkeypatch):
+def test_doctor_explains_the_effect_and_fix_of_missing_libp2p(tries, checkout, monkeypatch):
     monkeypatch.setattr(network, "ROOT", checkout)
     assert network.check_libp2p_packages().ok is False
     p2p_packages.ensure_installed(checkout / ".venv", checkout)
@@ -107,7 +107,7 @@ def test_doctor_says_what_a_lack_costs_and_how_to_mend_it(tries, checkout, monke
     ("version", "reason", "irrelevant"),
     [((3, 14), "coincurve", "gcc"), ((3, 13), "without gcc", "coincurve")],
 )
-def test_certain_failure_is_reported_once_without_an_attempt(
+def test_predictable_install_failure_is_reported_once_without_an_attempt(
     tries, checkout, monkeypatch, capsys, version, reason, irrelevant
 ):
     monkeypatch.setattr(p2p_packages, "get_venv_python_version", lambda _: version)

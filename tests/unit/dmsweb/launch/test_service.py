@@ -25,7 +25,7 @@ def home(tmp_path, monkeypatch):
     return found
 
 
-def test_two_checkouts_of_a_commit_are_one_build(tmp_path):
+def test_two_checkouts_of_one_commit_have_the_same_build_id(tmp_path):
     def build(paths, *left_over):
         (manifest := tmp_path / "manifest").write_text(json.dumps({"paths": paths}))
         names = ("staticfiles.json", *left_over)
@@ -49,7 +49,7 @@ def test_two_checkouts_of_a_commit_are_one_build(tmp_path):
         ("10.0.0.5", "x@10.0.0.5,10.0.0.6:5432/dms?sslmode=require", False),
     ],
 )
-def test_only_the_database_that_install_made_is_its_own(address, rest, own):
+def test_only_the_database_created_by_install_counts_as_managed(address, rest, own):
     settings = {"DATABASE_URL": f"postgresql://dms:{rest}", "DMS_BROKER_LISTEN": f"{address}:6379"}
     assert postgresql.is_managed_database(settings) is own
 
@@ -111,7 +111,7 @@ def test_installing_again_keeps_the_options_that_are_left_out(home, installed, o
     )
 
 
-def test_a_site_with_postgresql_joins_no_other(home):
+def test_site_with_postgresql_cannot_be_installed_as_a_worker(home):
     home.path("run", "last.json").write_text('{"port": 8765}')
     with pytest.raises(Refusal, match="has the data of a site"):
         installation._install_worker_node(installation.InstallOptions(link="a link"), home.root, print)

@@ -31,7 +31,9 @@ REDIS = "redis://:pw@10.0.0.5:6379/0"
         ("", "", ["SQLite", "private socket"]),
     ],
 )
-def test_what_another_machine_could_not_use_is_said(database: str, broker: str, said: list[str]) -> None:
+def test_addresses_unusable_by_other_machines_are_reported(
+    database: str, broker: str, said: list[str]
+) -> None:
     faults = SharedAddresses(database, broker).list_problems()
     assert len(faults) == len(said)
     for (fault, hint), words in zip(faults, said, strict=True):
@@ -39,7 +41,7 @@ def test_what_another_machine_could_not_use_is_said(database: str, broker: str, 
         assert "_URL=" in hint
 
 
-def test_a_loopback_is_told_from_another_machine() -> None:
+def test_loopback_addresses_are_detected() -> None:
     assert SharedAddresses(
         "postgresql://u:p@localhost/x", "redis://:p@127.0.0.1/0"
     ).list_loopback_variables() == [
@@ -52,7 +54,7 @@ def test_a_loopback_is_told_from_another_machine() -> None:
     assert SharedAddresses(DATABASE, REDIS).list_loopback_variables() == []
 
 
-def test_what_a_machine_was_given_is_for_its_owner_alone(tmp_path: Path) -> None:
+def test_saved_addresses_are_readable_only_by_their_owner(tmp_path: Path) -> None:
     home = Home(tmp_path / "home")
     home.create()
     assert site_addresses.load_addresses(home) is None
@@ -65,7 +67,7 @@ def test_what_a_machine_was_given_is_for_its_owner_alone(tmp_path: Path) -> None
     assert site_addresses.load_addresses(home) is None
 
 
-def test_an_embedded_broker_that_listens_has_a_password_that_no_argument_shows(
+def test_embedded_broker_password_is_not_in_its_command_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home = Home(tmp_path / "home")
@@ -84,7 +86,9 @@ def test_an_embedded_broker_that_listens_has_a_password_that_no_argument_shows(
         build_embedded_broker_url(home)
 
 
-def test_what_libpq_is_to_know_stands_in_the_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_libpq_options_are_taken_from_the_database_url(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     # A home with a key adds its name, and an earlier test may have given the session's home a key.
     monkeypatch.setattr("dmsweb.settings.DMS_HOME", Home(tmp_path / "home"))
     silent = {

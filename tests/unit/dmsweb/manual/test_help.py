@@ -23,7 +23,7 @@ def test_the_contents_list_every_page_once() -> None:
     assert sorted([CONTENTS, *listed]) == sorted(map_page_sources())
 
 
-def test_every_link_and_picture_in_help_leads_somewhere() -> None:
+def test_every_link_and_picture_in_help_resolves() -> None:
     for name in map_page_sources():
         for address in re.findall(r'<(?:a href|img src)="([^"]*)"', load_manual_page(name).html):
             parts = urlsplit(address)
@@ -36,7 +36,7 @@ def test_every_link_and_picture_in_help_leads_somewhere() -> None:
                 )
 
 
-def test_a_person_gets_from_the_contents_to_a_page_and_its_picture(people: People) -> None:
+def test_user_can_navigate_from_the_contents_to_a_page_and_its_picture(people: People) -> None:
     bob = people.client("bob")
     assert 'href="/help/operating/capabilities/"' in bob.get("/help/").text
     page = bob.get("/help/operating/capabilities/")
@@ -47,7 +47,7 @@ def test_a_person_gets_from_the_contents_to_a_page_and_its_picture(people: Peopl
     assert bob.get("/help/file/ensemble.schema.json").json()["title"] == "Ensemble"
 
 
-def test_the_address_of_a_page_that_has_gone_leads_on(people: People) -> None:
+def test_removed_page_redirects_to_its_replacement(people: People) -> None:
     bob = people.client("bob")
     assert REDIRECTS.keys().isdisjoint(map_page_sources())
     for former, present in REDIRECTS.items():
@@ -58,11 +58,11 @@ def test_the_address_of_a_page_that_has_gone_leads_on(people: People) -> None:
 @pytest.mark.parametrize(
     "path", ["nothing/", "file/nothing.png", "file/../pyproject.toml", "file/reference/queue.md"]
 )
-def test_help_has_no_other_files(people: People, path: str) -> None:
+def test_help_returns_404_for_files_outside_the_manual(people: People, path: str) -> None:
     assert people.client("bob").get(f"/help/{path}").status_code == 404
 
 
-def test_the_search_leads_to_the_section_and_marks_the_word(people: People) -> None:
+def test_search_links_to_the_section_and_highlights_the_word(people: People) -> None:
     bob = people.client("bob")
     hits = bob.get("/help/", {"words": "Fair SHARE"}).text.partition('id="hits"')[2]
     assert re.findall(r'href="([^"]+)"', hits)[0] == "/help/reference/queue/#fair-share-and-priority"
@@ -71,7 +71,7 @@ def test_the_search_leads_to_the_section_and_marks_the_word(people: People) -> N
     assert "Nothing has all of “&lt;b&gt;xyzzy”" in nothing
 
 
-def test_a_word_in_a_heading_counts_more_than_many_in_a_text() -> None:
+def test_search_ranks_a_heading_match_above_body_matches() -> None:
     page = parse_manual_page(
         "one", "# One\n\n" + "drain " * 50 + "\n\n## Drain\n\nIt stops.\n\n## Other\n\nNothing."
     )
@@ -89,7 +89,7 @@ def test_any_piece_of_a_section_finds_that_section() -> None:
         assert "".join(hit.excerpt).strip("… ") in section.text, piece
 
 
-def test_markup_in_a_page_stays_text_and_a_file_of_the_source_is_named() -> None:
+def test_html_in_a_page_is_escaped_and_source_links_show_their_path() -> None:
     page = parse_manual_page(
         "one", "# A\n\n<script>x</script> [it](../deploy/Caddyfile)\n\n| a |\n|--:|\n| b |\n\n## A\n"
     )

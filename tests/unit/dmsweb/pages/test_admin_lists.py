@@ -157,7 +157,7 @@ def test_allocations_show_and_filter_who_runs_what(people, client, web):
     assert len(read_rows(client, ALLOCATIONS, status__exact="running")) == 2
 
 
-def test_allocation_state_is_filtered_by_its_word(client, web):
+def test_allocations_are_filtered_by_their_displayed_state(client, web):
     def list_states(word):
         return [row["State"] for row in read_rows(client, ALLOCATIONS, state=word)]
 
@@ -177,7 +177,7 @@ def test_allocation_on_a_lost_site_is_not_shown_as_running(client, web):
     assert [row["Node"] for row in read_rows(client, ALLOCATIONS, state="not answering")] == ["lent"]
 
 
-def test_standing_is_the_same_in_queries_and_on_rows(web):
+def test_token_standing_is_the_same_in_sql_and_in_python(web):
     rows = Allocation.objects.filter(pk=web.pk)
     for status, desired, evicted in product(Allocation.Status, Desired, (None, True)):
         rows.update(status=status, desired=desired, evicted=evicted, reason="evicted" if evicted else "")
@@ -190,7 +190,7 @@ def test_logs_link_selects_the_allocation(client, web):
     assert " selected>web</option>" in client.get(link, follow=True, headers={"Accept": "text/html"}).text
 
 
-def test_port_leads_to_its_holder(client, web):
+def test_port_row_shows_the_allocation_that_holds_it(client, web):
     (binding,) = web.bindings
     expected = {
         "Public port": str(binding.public),
@@ -260,7 +260,7 @@ def test_every_destructive_action_has_a_warning():
 
 
 @pytest.mark.parametrize("path", LISTS)
-def test_links_open_and_names_stay_text(people, client, web, path):
+def test_links_open_and_names_are_escaped(people, client, web, path):
     grant_and_delegate(people)
     for model in (Node, type(web.owner)):
         model.objects.filter(name=people.node.name).update(name='"><i>box')

@@ -99,7 +99,7 @@ def does(people, path, name="alice", **payload):
     return AuditEntry.objects.filter(path=path).latest("pk").changes
 
 
-def test_every_model_is_recorded_or_on_the_list_of_those_that_need_not_be():
+def test_every_model_is_audited_or_explicitly_exempt():
     for app, left_out in NOT_RECORDED.items():
         models = {model._meta.model_name: model for model in apps.get_app_config(app).get_models()}
         assert {name for name, model in models.items() if model not in list_recorded_models()} == left_out
@@ -107,7 +107,7 @@ def test_every_model_is_recorded_or_on_the_list_of_those_that_need_not_be():
         assert isinstance(model._default_manager.all(), RecordedRows), model
 
 
-def test_an_update_a_creation_and_a_removal(people):
+def test_update_creation_and_deletion_are_recorded_with_before_and_after(people):
     node = people.node
     told = does(people, DRAIN, Drain=True, Reason="new disks")
     (entry,) = [one for one in told if one["object"] == "node"]
@@ -124,7 +124,7 @@ def test_an_update_a_creation_and_a_removal(people):
     assert (gone["before"]["name"], gone["after"]) == ("lab", None)
 
 
-def test_a_deployment_is_noted_without_its_ensemble(people):
+def test_deployment_change_is_recorded_without_its_ensemble(people):
     deployment = people.deploy()
     told = does(people, "/dms/node/deployment/shutdown", "bob", ID=deployment.pk)
     row = next(one for one in told if one["object"] == "deployment")
@@ -133,7 +133,7 @@ def test_a_deployment_is_noted_without_its_ensemble(people):
     assert "ensemble" not in json.dumps(told)
 
 
-def test_secrets_never_stand_there(people):
+def test_secrets_are_never_recorded(people):
     told = does(people, "/dms/token/new", "bob", Name="laptop")
     text = json.dumps(told)
     row = ApiToken.objects.latest("created")
@@ -147,14 +147,14 @@ def test_secrets_never_stand_there(people):
     assert noted.document() == []
 
 
-def test_what_is_refused_or_fails_has_changed_nothing(people):
+def test_refused_or_failed_call_records_no_changes(people):
     with pytest.raises(Refusal):
         does(people, "/dms/user/disable", Name="alice")
     entry = AuditEntry.objects.latest("pk")
     assert (entry.outcome, entry.changes) == ("refused", [])
 
 
-def test_reading_is_not_recorded_and_nothing_is_outside_of_a_recorder(people, django_assert_num_queries):
+def test_reads_and_changes_outside_a_recorder_are_not_recorded(people, django_assert_num_queries):
     rows = Organisation.objects.filter(name="none")
     with django_assert_num_queries(1):
         rows.update(name="still none")
@@ -164,7 +164,7 @@ def test_reading_is_not_recorded_and_nothing_is_outside_of_a_recorder(people, dj
     assert recorder.pop_recorded_changes() == []
 
 
-def test_of_several_changes_the_first_before_and_the_last_after_count(people):
+def test_repeated_changes_keep_the_first_before_and_the_last_after(people):
     with record_changes() as noted:
         lab = Organisation.objects.create(name="a")
         Organisation.objects.filter(pk=lab.pk).update(name="b")
@@ -184,7 +184,7 @@ def test_of_several_changes_the_first_before_and_the_last_after_count(people):
     assert (told[0]["before"], told[0]["after"]["name"]) == (None, "c")
 
 
-def test_too_much_is_cut_and_told(people, monkeypatch):
+def test_excess_changes_are_truncated_with_a_count(people, monkeypatch):
     with record_changes() as noted:
         Organisation.objects.bulk_create(
             Organisation(name=f"o{n}") for n in range(NUMBERS.audit_changes_max_rows + 9)
@@ -194,7 +194,7 @@ def test_too_much_is_cut_and_told(people, monkeypatch):
     assert told[-1] == {"left_out": 9}
 
 
-def test_a_command_line_notes_what_it_did_since_it_was_asked(people):
+def test_command_line_changes_are_recorded_since_the_last_pop(people):
     recorder.start_change_recording()
     try:
         Organisation.objects.create(name="by hand")
@@ -204,7 +204,7 @@ def test_a_command_line_notes_what_it_did_since_it_was_asked(people):
         recorder._active_recorder.set(None)
 
 
-def test_changes_are_sealed_and_entries_of_before_verify_as_they_did(people):
+def test_changes_are_sealed_and_older_entries_still_verify(people):
     AuditEntry.objects.create(actor="did:x", path="/old", outcome="allowed", source="cli")
     does(people, DRAIN, Drain=True)
     seal_pending_entries()
@@ -221,7 +221,7 @@ def test_changes_are_sealed_and_entries_of_before_verify_as_they_did(people):
     assert verify_audit_log().faults == ()
 
 
-def test_the_newest_seals_are_verified_alone(people):
+def test_verification_can_be_limited_to_the_newest_seals(people):
     for number in range(5):
         AuditEntry.objects.create(actor="did:x", path=f"/p{number}", outcome="allowed", source="cli")
         seal_pending_entries()
@@ -234,7 +234,7 @@ def test_the_newest_seals_are_verified_alone(people):
     assert len(verify_audit_log(newest=2).faults) == 1
 
 
-def test_the_page_shows_what_changed_and_verifies(people):
+def test_audit_page_shows_changes_and_verifies_the_log(people):
     does(people, DRAIN, Drain=True, Reason="new disks")
     seal_pending_entries()
     client = people.client("alice")
@@ -250,7 +250,7 @@ def test_the_page_shows_what_changed_and_verifies(people):
     assert "has been altered" not in others
 
 
-def test_rest_filters_as_the_command_line_does(people):
+def test_rest_audit_filters_match_those_of_the_command_line(people):
     deployment = people.deploy()
     does(people, "/dms/node/deployment/shutdown", "bob", ID=deployment.pk)
     does(people, DRAIN, Drain=True)
@@ -274,7 +274,7 @@ def test_rest_filters_as_the_command_line_does(people):
     assert row["changes"][0]["object"] == "node"
 
 
-def test_anchors_of_one_call_are_told_apart(people):
+def test_anchors_added_in_one_call_are_recorded_separately(people):
     giver, node = PrivateKey.generate(), people.node.identity.did
     expires_ns = time.time_ns() + 10**15
     tokens = tuple(
@@ -286,7 +286,7 @@ def test_anchors_of_one_call_are_told_apart(people):
     assert all(one["before"] is None and one["after"]["kind"] == "provide" for one in told)
 
 
-def test_a_granted_token_is_noted_by_its_paths(people):
+def test_granted_token_is_recorded_by_its_capabilities(people):
     told = does(
         people,
         "/dms/cap/grant",
@@ -301,7 +301,7 @@ def test_a_granted_token_is_noted_by_its_paths(people):
     assert AuditSeal not in list_recorded_models()
 
 
-def test_people_roles_and_teams_are_called_by_name(people):
+def test_users_roles_and_teams_are_recorded_by_name(people):
     told = does(people, "/dms/user/role", Name="bob", Role="viewer")
     (row,) = [one for one in told if one["object"] == "roleholding"]
     assert (row["kind"], row["called"]) == ("role holding", "bob is viewer")
@@ -322,7 +322,7 @@ def test_people_roles_and_teams_are_called_by_name(people):
     assert [one["path"] for one in iter_audit_entries(about="viewer")] == ["/dms/user/role"]
 
 
-def test_what_goes_is_called_as_it_was(people):
+def test_deleted_rows_are_recorded_with_their_former_names(people):
     does(people, "/dms/organisation/new", Name="lab")
     does(people, "/dms/team/new", Name="lab/vision")
     does(people, "/dms/organisation/member", Organisation="lab", User="bob")
@@ -341,7 +341,7 @@ def test_what_goes_is_called_as_it_was(people):
     assert "<dt>identity</dt><dd><del>bob</del> </dd>" in page
 
 
-def test_names_are_asked_for_once_however_many_rows_there_are(people, django_assert_num_queries):
+def test_name_lookups_do_not_grow_with_the_number_of_rows(people, django_assert_num_queries):
     lab = Organisation.objects.create(name="lab")
     with record_changes() as noted:
         Team.objects.bulk_create(Team(organisation=lab, name=f"t{number}") for number in range(20))
@@ -351,7 +351,7 @@ def test_names_are_asked_for_once_however_many_rows_there_are(people, django_ass
     assert told[0]["called"] == "lab/t0"
 
 
-def test_an_entry_of_an_earlier_release_stays_as_it_is(people):
+def test_entry_of_an_earlier_release_is_shown_and_verified_unchanged(people):
     old = {"object": "roleholding", "key": "5", "before": {"role_id": 2}, "after": {"role_id": 1}}
     AuditEntry.objects.create(actor="did:x", path="/old", outcome="allowed", source="cli", changes=[old])
     seal_pending_entries()
@@ -362,7 +362,7 @@ def test_an_entry_of_an_earlier_release_stays_as_it_is(people):
     assert verify_audit_log().faults == ()
 
 
-def test_every_behavior_that_changes_something_has_a_sentence():
+def test_every_mutating_behavior_has_an_audit_message():
     assert [entry.path for entry in REGISTRY if entry.changes and not entry.audit] == []
     for entry in REGISTRY:
         members = {field.alias or name for name, field in entry.request.model_fields.items()}
@@ -398,7 +398,7 @@ def test_every_behavior_that_changes_something_has_a_sentence():
         ),
     ],
 )
-def test_entries_are_sentences(path, outcome, request_, said):
+def test_audit_entries_are_rendered_as_sentences(path, outcome, request_, said):
     parts = build_audit_sentence(path, request_, outcome, lambda kind, value: Span(value, f"/{kind}/"))
     assert "".join(part.text for part in parts) == said
 
@@ -415,7 +415,7 @@ def test_the_page_says_who_did_what_with_links(people):
     assert link not in page
 
 
-def test_the_command_line_says_the_same(people, command, capsys):
+def test_audit_list_command_prints_the_same_sentences_as_the_page(people, command, capsys):
     people.deploy("bob")
     does(people, "/dms/node/deployment/shutdown", "bob", ID="of-bob")
     assert command("audit", "list")["items"][0]["path"] == "/dms/node/deployment/shutdown"

@@ -10,5 +10,5 @@ from dmsweb.pages.rules import list_lifetime_marks
 NAME = 36
 
 
-def test_names_of_marks_do_not_run_into_each_other():
+def test_lifetime_bar_labels_do_not_overlap():
     assert all(after - before >= NAME for (_, before), (_, after) in pairwise(list_lifetime_marks()))

@@ -81,7 +81,7 @@ def test_a_new_consequence_needs_another_confirmation(people):
     assert list_stopping() == {prepare}
 
 
-def test_deletion_names_schedules_and_the_volume_that_goes_with_the_last_namesake(people):
+def test_delete_confirmation_warns_of_affected_schedules_and_unnamed_volumes(people):
     bob, client = people.identity("bob"), people.client("bob")
     web = world.allocation("service", executor="docker", execution={"type": "docker", "image": "shop:1"})
     shop = world.submit(people.node, bob, world.ensemble({"web": web}), name="shop")
@@ -114,7 +114,7 @@ def test_partial_refusal_is_reported_by_name(people):
     assert Deployment.objects.get(delete_wanted=True).pk == old and awaited.row.tasks.exists()
 
 
-def test_share_that_only_shows_gives_no_action(people):
+def test_view_only_share_offers_no_actions(people):
     job, charlie = submit_job(people, "train"), people.client("charlie")
     ask(people.identity("bob"), "share", ID=job, With="charlie", Level="see")
     assert not re.search("(Stop|Select) train", charlie.get("/deployments/").text)

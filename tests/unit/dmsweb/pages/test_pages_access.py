@@ -28,7 +28,7 @@ PAGES = [
 
 
 @pytest.mark.parametrize("path", PAGES)
-def test_pages_ask_to_log_in(path, people):
+def test_pages_redirect_anonymous_users_to_login(path, people):
     answer = Client().get(path)
     assert answer.status_code == 302
     assert answer["Location"] == f"/login/?next={path}"
@@ -38,7 +38,7 @@ def test_pages_ask_to_log_in(path, people):
     "path", ["/", "/bar/", "/audit/", "/deployments/", "/deployments/new/", "/nodes/", "/account/tokens/"]
 )
 @pytest.mark.parametrize("name", ["alice", "bob"])
-def test_pages_open(path, name, people):
+def test_pages_open_with_a_security_policy_and_no_inline_code(path, name, people):
     people.deploy("bob")
     answer = people.client(name).get(path)
     assert answer.status_code == 200
@@ -50,7 +50,7 @@ def test_pages_open(path, name, people):
     assert b"onclick" not in answer.content
 
 
-def test_a_stranger_gets_404(people):
+def test_deployment_pages_give_404_to_other_users(people):
     deployment = people.deploy("bob")
     path = f"/deployments/{deployment.pk}/"
     assert people.client("bob").get(path).status_code == 200
@@ -62,14 +62,14 @@ def test_a_stranger_gets_404(people):
     assert not deployment.stopping
 
 
-def test_a_stranger_sees_nothing_in_lists(people):
+def test_lists_hide_deployments_of_other_users(people):
     people.deploy("bob")
     for path in ("/", "/deployments/", *(f"/nodes/{people.node.pk}/?tab={tab}" for tab in TAB_ICONS)):
         assert b"of-bob" not in people.client("charlie").get(path).content
     assert b"of-bob" in people.client("bob").get("/deployments/").content
 
 
-def test_navigation_holds_only_what_may_be_opened(people):
+def test_navigation_shows_only_permitted_pages(people):
     assert b'href="/settings/"' not in people.client("bob").get("/").content
     assert b'href="/audit/"' not in people.client("bob").get("/").content
     assert b'href="/settings/"' in people.client("alice").get("/").content
@@ -80,7 +80,7 @@ def test_navigation_holds_only_what_may_be_opened(people):
 @pytest.mark.parametrize(
     ("path", "entry"), [("/images/", "/volumes/"), ("/teams/", "/people/"), ("/jobs/", "/nodes/")]
 )
-def test_the_navigation_marks_where_a_page_belongs(people, path, entry):
+def test_navigation_highlights_the_current_page_and_its_section(people, path, entry):
     page = people.client("alice").get(path).text
     assert f'href="{entry}" aria-current="true"' in page
     assert f'href="{path}" aria-current="page"' in page
@@ -106,7 +106,7 @@ def test_deploying_is_offered_only_with_the_capability(people):
     assert not Deployment.objects.exists()
 
 
-def test_looking_at_deployments_takes_what_rest_asks_for(people):
+def test_deployment_pages_require_the_same_capabilities_as_rest(people):
     deployment = people.deploy("bob")
     save_role("machines", ["/dms/node/hardware"])
     assign_role(people.bob, "machines")
@@ -132,7 +132,7 @@ def test_looking_at_deployments_takes_what_rest_asks_for(people):
     assert client.get(f"/deployments/{deployment.pk}/usage/").status_code == 403
 
 
-def test_writes_take_only_post(people):
+def test_action_urls_accept_only_post(people):
     deployment = people.deploy("bob")
     client = people.client("bob")
     opened = client.get(f"/deployments/{deployment.pk}/shutdown/")
@@ -141,14 +141,14 @@ def test_writes_take_only_post(people):
     assert client.get(f"/nodes/{people.node.pk}/offboard/").status_code == 405
 
 
-def test_csrf_is_asked_for(people):
+def test_post_without_csrf_token_is_refused(people):
     client = Client(enforce_csrf_checks=True)
     client.force_login(people.bob)
     deployment = people.deploy("bob")
     assert client.post(f"/deployments/{deployment.pk}/shutdown/").status_code == 403
 
 
-def test_login_with_a_password(people):
+def test_login_accepts_the_right_password_and_refuses_a_wrong_one(people):
     client = Client()
     assert client.get("/login/").status_code == 200
     wrong = client.post("/login/", {"username": "bob", "password": "no"})
@@ -159,7 +159,7 @@ def test_login_with_a_password(people):
     assert client.get("/").status_code == 200
 
 
-def test_a_login_link_works_once_and_only_on_the_button(people):
+def test_login_link_works_once_and_only_by_post(people):
     path = create_login_link(people.bob)
     assert Client().get(path).status_code == 200
     client = Client()
@@ -186,7 +186,7 @@ def test_a_token_is_shown_once_and_revoked_by_its_owner_only(people):
     assert client.get("/account/tokens/").context["tokens"].count() == 0
 
 
-def test_the_empty_token_page_teaches(people):
+def test_empty_tokens_page_shows_an_explanation(people):
     create_api_token(people.alice, "other")
     assert b"No token yet" in people.client("bob").get("/account/tokens/").content
 

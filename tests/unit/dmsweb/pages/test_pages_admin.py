@@ -50,7 +50,7 @@ def test_every_model_is_in_the_admin(model, people):
             assert client.post(reverse(f"{name}_change", args=[row.pk]), {}).status_code == 403
 
 
-def test_nothing_by_which_people_log_in_is_changed_in_the_admin(people):
+def test_login_credentials_are_read_only_in_the_admin(people):
     """An address, a provider or a second factor of somebody else would be a way into their account."""
     others = {model: shown for model, shown in admin.site._registry.items() if model not in MODELS}
     assert {EmailAddress, SocialAccount, Authenticator, UserSession} <= set(others)
@@ -74,7 +74,7 @@ def test_nothing_by_which_people_log_in_is_changed_in_the_admin(people):
 
 
 @pytest.mark.parametrize("page", ["/admin/"])
-def test_a_machine_whose_worker_has_not_run_does_not_have_0_cores(people, page):
+def test_node_without_detected_hardware_is_not_shown_with_0_cores(people, page):
     client = people.client("alice")
     assert "not detected yet" not in client.get(page).text
     Node.objects.update(hardware={})
@@ -82,7 +82,7 @@ def test_a_machine_whose_worker_has_not_run_does_not_have_0_cores(people, page):
     assert "not detected yet" in text and ">0 cores" not in text
 
 
-def test_the_admin_is_for_staff(people):
+def test_admin_redirects_non_staff_users(people):
     assert people.client("bob").get("/admin/").status_code == 302
 
 
@@ -97,7 +97,7 @@ def test_shut_down_invokes_the_behavior(people):
 
 
 @pytest.mark.parametrize(("action", "why"), [("restart", "alice"), ("stop", "")])
-def test_allocations_are_controlled_through_the_door(people, action, why):
+def test_allocation_actions_invoke_audited_behaviors(people, action, why):
     deployment = people.deploy("bob")
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
@@ -121,7 +121,7 @@ def test_allocations_are_controlled_through_the_door(people, action, why):
     assert re.search(r'alert-error"[^>]*>.*<div>Allocation hello', again.content.decode())
 
 
-def test_release_shuts_the_holder_down(people):
+def test_releasing_a_reservation_shuts_down_its_deployment(people):
     deployment = people.deploy("bob")
     line = Reservation.objects.create(
         node=people.node, owner=deployment.owner, deployment_id=deployment.pk,
@@ -133,7 +133,7 @@ def test_release_shuts_the_holder_down(people):
     assert AuditEntry.objects.filter(path="/dms/node/deployment/shutdown", source="admin").count() == 1
 
 
-def test_a_weight_is_set_beside_the_quotas(people):
+def test_queue_weight_can_be_set_from_the_admin(people):
     client, page = people.client("alice"), reverse("admin:deployments_queuegroup_add")
     assert f'href="{page}"' in client.get("/admin/").content.decode()
     answer = client.post(page, {"name": "bob", "weight": "2"}, follow=True)
@@ -157,7 +157,7 @@ def test_a_volume_is_deleted_with_its_files(people):
     assert (entry.source, entry.outcome) == ("admin", "allowed")
 
 
-def test_a_token_is_revoked(people):
+def test_admin_action_revokes_an_api_token(people):
     create_api_token(people.bob, "laptop")
     row = ApiToken.objects.get()
     data = {"action": "revoke", "_selected_action": [row.pk]}
@@ -174,7 +174,7 @@ def test_the_owner_sets_allowances_and_it_is_audited(people):
     assert AuditEntry.objects.filter(path="/dms/node/allowances", source="admin").exists()
 
 
-def test_accounts_are_shut_out_and_get_passwords_through_the_door_alone(people):
+def test_admin_form_cannot_change_active_flag_or_password(people):
     client, bob = people.client("alice"), people.bob
     page = reverse("admin:accounts_user_change", args=[bob.pk])
     form = {"username": "eve", "email": "eve@example.org", "last_name": "Example", "password": "x"}
@@ -186,7 +186,7 @@ def test_accounts_are_shut_out_and_get_passwords_through_the_door_alone(people):
     assert (after.is_active, after.password) == (True, bob.password)
 
 
-def test_the_names_of_tables_are_spelled_as_words():
+def test_model_plural_names_are_spelled_correctly():
     names = [str(model._meta.verbose_name_plural) for model in admin.site._registry]
     assert [name for name in names if re.search(r"(sss|[^s]ss|[^aeiou]ys)$|\b(api|vm)\b", name)] == []
 
@@ -205,7 +205,7 @@ def test_the_heading_of_a_token_with_many_paths_is_short(people):
     assert len(heading) <= 100 < len(str(token))
 
 
-def test_the_first_page_counts_the_rows_of_each_table(people):
+def test_admin_index_counts_the_rows_of_each_table(people):
     for _ in range(2):
         people.deploy("bob")
     page = people.client("alice").get("/admin/").text
@@ -214,7 +214,7 @@ def test_the_first_page_counts_the_rows_of_each_table(people):
     assert (counts["/admin/deployments/deployment/"], counts["/admin/accounts/user/"]) == ("2", "3")
 
 
-def test_documents_are_shown_as_lists_and_not_as_json(people):
+def test_json_fields_are_rendered_as_lists(people):
     deployment, client = people.deploy("bob"), people.client("alice")
     for name, row in (("deployments_deployment", deployment), ("node_node", people.node)):
         page = client.get(reverse(f"admin:{name}_change", args=[row.pk])).text
@@ -229,7 +229,7 @@ def test_documents_are_shown_as_lists_and_not_as_json(people):
     assert listed == set()
 
 
-def test_location_and_allowances_are_written_as_lines(people):
+def test_location_and_allowances_are_edited_as_text_lines(people):
     client, path = people.client("alice"), reverse("admin:node_node_change", args=[people.node.pk])
     assert "has no name" in client.post(path, {"location": "Bern"}).text
     client.post(path, {"location": "country: CH\r\ncity: Bern", "allowances": "devices\r\nprivileged"})

@@ -83,7 +83,7 @@ def test_arrays_and_deployments_share_the_order_and_the_pages_of_the_list(people
         assert rising[rising.index("crowd-57") + 1] == "crowd-57a"
 
 
-def test_the_filters_of_the_list_hold_for_arrays(people):
+def test_deployment_list_filters_apply_to_arrays(people):
     batch_of(people, "0-1", Name="lucky").finish()
     batch_of(people, "0-1", Name="unlucky").finish(1)
     add_array(3, node=people.node, owner=people.identity("charlie"))
@@ -98,7 +98,7 @@ def test_the_filters_of_the_list_hold_for_arrays(people):
 
 
 @pytest.mark.sqlite  # another database has another planner
-def test_ten_thousand_waiting_tasks_cost_the_lists_no_query_and_their_page_reads_fifty(people):
+def test_large_array_adds_no_list_queries_and_its_page_is_paginated(people):
     bob, client = people.identity("bob"), people.client("bob")
     add(0, 10, node=people.node, owners=[bob], now=timezone.now())
 
@@ -142,7 +142,7 @@ def test_the_page_filters_tasks_by_state_index_and_line(people):
     assert batch.row.watched_at is not None
 
 
-def test_the_page_of_a_task_leads_to_its_array_and_offers_nothing_that_only_the_array_can(people):
+def test_task_page_links_to_its_array_and_hides_start_and_delete(people):
     batch = batch_of(people, "0")
     batch.finish(0)
     page = people.client("bob").get(f"/deployments/{batch.task(0).deployment_id}/")
@@ -167,7 +167,7 @@ def test_the_buttons_cancel_an_array_run_the_rest_again_and_delete_it(people):
 
 
 @pytest.mark.django_db(transaction=True, databases="__all__")  # another thread reads the archive
-def test_the_archive_has_the_logs_and_the_harmless_results_of_each_ended_task(people):
+def test_archive_has_the_logs_and_safe_result_files_of_each_ended_task(people):
     batch = batch_of(
         people,
         "0-2",
@@ -237,7 +237,7 @@ def test_run_again_submits_the_same_tasks_as_a_new_array(people, indices, fields
     assert set(new.tasks.values_list("index", "line")) == set(old.tasks.values_list("index", "line"))
 
 
-def test_only_those_who_see_an_array_hear_of_its_changes(people):
+def test_array_updates_reach_only_users_who_can_see_it(people):
     group = f"array.{batch_of(people).key}"
     heard = {
         name: filter_allowed_groups(people.identity(name), [group]) for name in ("alice", "bob", "charlie")
@@ -245,7 +245,7 @@ def test_only_those_who_see_an_array_hear_of_its_changes(people):
     assert heard == {"alice": [group], "bob": [group], "charlie": []}
 
 
-def test_the_form_tells_what_an_array_would_run_and_submits_it(people):
+def test_form_previews_and_submits_an_array(people):
     bob = people.client("bob")
     form = fields(name="mine", type="task") | {
         "array-indices": "%2",

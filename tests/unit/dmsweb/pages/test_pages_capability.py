@@ -28,7 +28,7 @@ FORM = {
 }
 
 
-def test_figures_are_shown_to_all_and_wishes_to_who_may_set_them(people):
+def test_benchmarks_are_public_and_preferences_visible_only_to_their_editors(people):
     node = people.node
     node.preferences = {"owners": {"allow": [], "deny": ["did:key:zbad"]}, "owner_share": 50.0}
     node.price = {"amount": "0.50", "currency": "EUR"}
@@ -54,14 +54,14 @@ def test_figures_are_shown_to_all_and_wishes_to_who_may_set_them(people):
     assert people.client("bob").get(f"/api/v1{path}benchmarks/").json()["total"] == 1
 
 
-def test_measuring_is_asked_for_at_the_door(people):
+def test_benchmark_button_requests_a_benchmark_run(people):
     path = f"/nodes/{people.node.pk}/"
     people.client("alice").post(f"{path}benchmark/")
     assert BenchmarkRun.objects.get().status == "wanted"
     assert "Measuring" in people.client("alice").get(f"{path}?tab=settings").content.decode()
 
 
-def test_the_form_sets_everything_and_shows_it_again(people):
+def test_form_saves_all_settings_and_shows_them_again(people):
     path = f"/nodes/{people.node.pk}/capability/"
     answer = people.client("alice").post(path, FORM)
     assert answer.status_code == 302, answer.context["form"].errors
@@ -91,7 +91,7 @@ def test_the_form_sets_everything_and_shows_it_again(people):
     assert (node.price, node.location, node.preferences) == ({}, {}, {})
 
 
-def test_every_fault_stands_at_its_field(people):
+def test_each_error_is_shown_at_its_field(people):
     wrong = {
         "price": "dear",
         "owner_share": "500",

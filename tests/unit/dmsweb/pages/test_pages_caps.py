@@ -44,7 +44,7 @@ def text(answer) -> str:
     return re.sub(r"\s+", " ", answer.content.decode())
 
 
-def test_a_token_stands_under_the_one_it_rests_on(people, handed_on):
+def test_delegated_token_is_nested_under_its_parent(people, handed_on):
     first, second = handed_on
     assert second.parent == first
     page = text(people.client("alice").get(URL))
@@ -55,7 +55,7 @@ def test_a_token_stands_under_the_one_it_rests_on(people, handed_on):
     assert f'aria-label="Revoke token {second.pk}"' in page
 
 
-def test_others_see_what_they_hold_and_what_they_handed_on(people, handed_on):
+def test_non_admins_see_only_tokens_they_hold_or_delegated(people, handed_on):
     first, second = handed_on
     bob, charlie = (text(people.client(name).get(URL)) for name in ("bob", "charlie"))
     assert f'id="token-{first.pk}"' in bob
@@ -68,7 +68,7 @@ def test_others_see_what_they_hold_and_what_they_handed_on(people, handed_on):
         assert f'aria-label="Revoke token {second.pk}"' not in page
 
 
-def test_what_rests_on_what_is_revoked_is_void_and_hidden_unless_asked_for(people, handed_on):
+def test_tokens_with_a_revoked_parent_are_hidden_unless_requested(people, handed_on):
     first, second = handed_on
     revoke_issued_token(first)
     client = people.client("alice")
@@ -81,7 +81,7 @@ def test_what_rests_on_what_is_revoked_is_void_and_hidden_unless_asked_for(peopl
     assert "a token on which it rests is revoked" in text(people.client("charlie").get(URL))
 
 
-def test_revoking_and_renewing_by_a_click(people, handed_on):
+def test_buttons_revoke_and_renew_a_token(people, handed_on):
     first, second = handed_on
     client = people.client("alice")
     client.post(DO, {"do": "/dms/cap/renew", "id": first.pk})
@@ -98,7 +98,7 @@ def test_revoking_and_renewing_by_a_click(people, handed_on):
     assert "cannot invoke" in text(client.post(DO, {"do": "/dms/node/drain"}, follow=True))
 
 
-def test_what_a_role_or_a_link_gives_is_not_renewed_by_hand(people):
+def test_role_and_link_tokens_cannot_be_renewed_manually(people):
     bob = people.identity("bob")
     former = Token.objects.get(holding__identity=bob)
     assign_role(people.bob, "operator")
@@ -115,7 +115,7 @@ def test_what_a_role_or_a_link_gives_is_not_renewed_by_hand(people):
     assert f'aria-label="Revoke token {former.pk}"' in page
 
 
-def test_granting_by_name_shows_the_token_and_a_refusal_keeps_what_was_written(people):
+def test_grant_form_shows_the_new_token_and_keeps_input_on_error(people):
     client = people.client("alice")
     form = {"do": "/dms/cap/grant", "subject": "bob", "capabilities": "/dms/a\r\n/dms/b", "days": "2"}
     page = text(client.post(DO, form))
@@ -154,7 +154,7 @@ def test_a_person_delegates_no_more_than_they_hold(people):
     assert "you cannot delegate a capability that you may not use yourself" in page
 
 
-def test_why_and_why_not(people, handed_on):
+def test_access_check_explains_allowed_and_denied_results(people, handed_on):
     client, bob = people.client("alice"), people.identity("bob")
     page = text(client.get(URL, {"who": "bob", "can": f"{PATH}/new"}))
     assert 'class="chain"' in page
@@ -173,7 +173,7 @@ def test_why_and_why_not(people, handed_on):
     assert "Missing:" in text(people.client("bob").get(URL, {"who": bob.did, "can": "/dms/node/drain"}))
 
 
-def test_what_only_another_site_can_tell_is_no_yes(people):
+def test_access_check_shows_unknown_when_only_another_site_can_decide(people):
     own, stranger = people.node.identity.did, encode_did_key(STRANGER.public)
     asked = {"who": own, "can": "/public/hello", "on": stranger}
     page = text(people.client("alice").get(URL, asked))
@@ -182,7 +182,7 @@ def test_what_only_another_site_can_tell_is_no_yes(people):
     assert "./dms machines invite --can /public/hello" in page
 
 
-def test_what_was_allowed_until_it_was_revoked_is_told(people, handed_on):
+def test_access_check_mentions_the_revoked_token_that_allowed_access(people, handed_on):
     first, _ = handed_on
     revoke_issued_token(first)
     page = text(people.client("alice").get(URL, {"who": "bob", "can": PATH}))
@@ -216,7 +216,7 @@ def test_anchors_are_shown_added_and_removed(people):
     assert "not found" in text(client.post(DO, remove, follow=True)).lower()
 
 
-def test_what_another_site_gave_is_handed_on_and_mistakes_stand_at_their_fields(people):
+def test_token_from_another_site_can_be_delegated_and_errors_appear_at_fields(people):
     client, node = people.client("alice"), people.node.identity.did
     until = timezone.now() + 10 * DAY
     given, spent = (
@@ -274,7 +274,7 @@ def test_the_anchors_of_another_context_are_shown_to_a_root(people):
     assert ">Anchors</h2>" in text(client.get(URL, {"of": "nothing"}))
 
 
-def test_a_token_is_inspected(people, handed_on):
+def test_inspect_shows_whether_a_token_chain_is_valid(people, handed_on):
     _, second = handed_on
     client = people.client("charlie")
     page = text(client.post(DO, {"do": "/dms/cap/inspect", "token": json.dumps(second.document)}))
@@ -296,7 +296,7 @@ def test_the_list_is_filtered_and_paged(people):
     assert "Nothing matches" in text(client.get(URL, {"q": "never-heard-of"}))
 
 
-def test_reading_the_page_costs_the_same_for_one_token_and_for_many(people, django_assert_max_num_queries):
+def test_page_query_count_is_bounded_with_many_tokens(people, django_assert_max_num_queries):
     for number in range(20):
         grant_capabilities(people.node.identity, people.identity("bob").did, [f"/dms/x{number}"], DAY)
     client = people.client("alice")
@@ -305,14 +305,14 @@ def test_reading_the_page_costs_the_same_for_one_token_and_for_many(people, djan
 
 
 @given(st.floats(-1e9, 1e12), st.floats(-1e9, 1e12))
-def test_what_lasts_longer_has_the_longer_bar(one, other):
+def test_lifetime_bar_grows_with_the_remaining_time(one, other):
     assert 0 <= compute_lifetime_position(one) <= WIDTH
     if one <= other:
         assert compute_lifetime_position(one) <= compute_lifetime_position(other)
     assert compute_lifetime_position(LONGEST_S) == WIDTH
 
 
-def test_the_key_of_an_invitation_is_named(people, monkeypatch: pytest.MonkeyPatch):
+def test_invitation_key_is_labelled_as_an_invitation(people, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
     client = people.client("alice")
     assert ">an invitation<" not in client.get("/capabilities/").content.decode()
@@ -320,7 +320,7 @@ def test_the_key_of_an_invitation_is_named(people, monkeypatch: pytest.MonkeyPat
     assert ">an invitation<" in client.get("/capabilities/").content.decode()
 
 
-def test_a_revocation_on_the_page_names_the_ways_that_stay_open(people, handed_on):
+def test_revoking_on_the_page_lists_remaining_access_paths(people, handed_on):
     grant_capabilities(people.node.identity, people.identity("bob").did, [f"{PATH}/<b>"], DAY)
     other = Token.objects.latest("pk")
     asked = {"do": "/dms/cap/revoke", "id": handed_on[0].pk}

@@ -34,7 +34,7 @@ def submit(people, cores, **asked):
     return deployment
 
 
-def test_the_plan_stands_below_the_editor_and_deploys_nothing(people):
+def test_plan_is_shown_below_the_editor_without_deploying(people):
     source = json.dumps(tree(1))
     page = people.client("bob").post("/deployments/new/", {"source": source, "plan": "1"})
     text = page.content.decode()
@@ -53,7 +53,7 @@ def test_the_plan_stands_below_the_editor_and_deploys_nothing(people):
     assert refused.status_code == 422
 
 
-def test_a_queued_deployment_tells_its_place_everywhere(people):
+def test_queue_position_is_shown_on_pages_and_in_the_api(people):
     submit(people, 2)
     queued = submit(people, 1, queue=True)
     second = submit(people, 0.5, queue=True)
@@ -71,7 +71,7 @@ def test_a_queued_deployment_tells_its_place_everywhere(people):
     assert one["queue_until"]
 
 
-def test_the_queue_page_says_why_and_sets_weights(people):
+def test_queue_page_explains_the_order_and_sets_weights(people):
     submit(people, 2)
     submit(people, 1, queue=True)
     other = world.submit(people.node, people.identity("alice"), tree(1), queue=True)
@@ -94,7 +94,7 @@ def test_the_queue_page_says_why_and_sets_weights(people):
     assert "place 2 of 2: bob has used" in page.content.decode()
 
 
-def test_the_editor_queues_when_asked(people):
+def test_editor_queues_a_deployment_only_when_requested(people):
     people.client("bob").post("/deployments/new/", {"source": json.dumps(tree(1)), "queue": "1"})
     people.client("bob").post("/deployments/new/", {"source": json.dumps(tree(1))})
     assert list(Deployment.objects.order_by("created_at").values_list("queue_wanted", flat=True)) == [
@@ -103,7 +103,7 @@ def test_the_editor_queues_when_asked(people):
     ]
 
 
-def test_draining_on_the_page_of_the_node(people):
+def test_node_page_lets_only_an_admin_drain_the_node(people):
     path = f"/nodes/{people.node.pk}/"
     Node.objects.filter(pk=people.node.pk).update(last_seen_at=timezone.now() + timedelta(seconds=30))
     admin = people.client("alice")
@@ -187,7 +187,7 @@ def test_an_ended_deployment_starts_again_from_its_page(people):
     assert deployment.allocations.get().attempt == 2
 
 
-def test_what_cannot_be_done_to_an_allocation_is_said_on_its_page(people):
+def test_refused_allocation_action_is_explained_on_the_page(people):
     deployment = running_service(people)
     client, path = people.client("bob"), f"/deployments/{deployment.pk}/allocation/"
     unknown = client.post(path, {"act": "explode", "allocation": "here.one"}, follow=True)

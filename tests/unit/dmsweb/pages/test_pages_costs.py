@@ -113,7 +113,7 @@ def test_a_person_sees_only_their_own_spending(people, lab, by):
     assert [row["amount"] for row in csv.DictReader(io.StringIO(table))] == ["3.00000000"]
 
 
-def test_a_name_is_no_formula_in_a_spreadsheet_of_the_page_or_the_command(people, lab, dms):
+def test_csv_exports_escape_names_that_look_like_formulas(people, lab, dms):
     table = saved(people.client("alice").get("/costs/", {"by": "deployment", "as": "csv"}))
     assert {row["deployment"]: row["amount"] for row in csv.DictReader(io.StringIO(table))}[
         f"'{ODD}"
@@ -126,11 +126,11 @@ def test_a_name_is_no_formula_in_a_spreadsheet_of_the_page_or_the_command(people
 @pytest.mark.parametrize(
     "query", [{"month": "soon"}, {"month": "2000-01"}, {"page": "9999999"}, {"site": "did:\0"}, {"by": "x"}]
 )
-def test_an_odd_address_shows_a_page(people, lab, query):
+def test_costs_page_tolerates_invalid_query_parameters(people, lab, query):
     assert people.client("alice").get("/costs/", query).status_code == 200
 
 
-def test_a_statement_shows_its_difference_and_the_reference_as_text(people, lab, dms):
+def test_statement_shows_both_totals_and_escapes_the_reference(people, lab, dms):
     row = signed(people, lab)
     lab.does(row, Deed.PAY, ODD)
     browser, url = people.client("alice"), f"/costs/statements/{row.pk}/"
@@ -148,7 +148,7 @@ def test_a_statement_shows_its_difference_and_the_reference_as_text(people, lab,
     assert saved(browser.get(url, {"as": "csv"})).splitlines()[1].endswith("32400,9")
 
 
-def test_only_an_administrator_lets_a_site_know_names(people, lab):
+def test_only_an_administrator_can_share_user_names_with_a_site(people, lab):
     assert people.client("bob").post("/costs/", {"site": lab.did, "names": "1"}).status_code == 403
     page = people.client("alice").post("/costs/", {"site": lab.did, "names": "1"}, follow=True)
     assert ("Stop telling names" in page.text, Peer.objects.get().gets_names) == (True, True)
@@ -167,7 +167,7 @@ def test_a_budget_is_set_on_the_page_and_seen_by_its_person(people, lab, dms):
 
 
 @pytest.mark.parametrize("model", [one.value for one in Model])
-def test_the_form_and_the_command_propose_the_same_for_each_model(people, lab, dms, model):
+def test_form_and_command_propose_the_same_contract_for_each_pricing_model(people, lab, dms, model):
     last = (timezone.now() + timedelta(days=9)).date()
     entered = FORM | {
         "site": lab.did,
@@ -191,7 +191,7 @@ def test_the_form_and_the_command_propose_the_same_for_each_model(people, lab, d
     assert first == second
 
 
-def test_the_form_puts_each_fault_at_its_field(people, lab):
+def test_contract_form_shows_each_error_at_its_field(people, lab):
     entered = FORM | {
         "site": lab.did,
         "model": "periodic",
@@ -260,7 +260,7 @@ def charge_a_sweep(site, begin, count):
 
 @pytest.mark.parametrize("form", ["statement", "page", "csv"])
 @pytest.mark.parametrize("many", [2_000, pytest.param(100_000, marks=pytest.mark.long)])
-def test_a_month_of_many_allocations_needs_the_queries_of_100_and_little_memory(people, lab, many, form):
+def test_large_monthly_statement_has_bounded_queries_and_memory(people, lab, many, form):
     browser, costs = people.client("alice"), []
     begin = (timezone.now().replace(day=1) - timedelta(days=1)).replace(day=1)
     for count in (100, many):

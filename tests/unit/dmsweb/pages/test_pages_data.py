@@ -199,7 +199,7 @@ def test_unfinished_namesakes_are_offered_by_id(bob):
 
 @pytest.mark.django_db
 @given(st.lists(st.text("a '\"\\${}#:,é", min_size=1, max_size=8), min_size=1, max_size=3), st.booleans())
-def test_datasets_survive_the_way_through_the_text(names, has_folder):
+def test_datasets_survive_a_round_trip_through_the_template_text(names, has_folder):
     template = find_site_template("jupyterlab")
     values = template.samples | {DATASETS: shlex.join(f"{name}:/{name}" for name in names)}
     if has_folder:

@@ -34,14 +34,14 @@ REASONS = [
 ]
 
 
-def test_an_empty_list_teaches(people):
+def test_empty_list_explains_how_to_create_a_deployment(people):
     page = people.client("bob").get("/deployments/").content
     assert b"A deployment is something that runs for you" in page
     assert b"Create your first deployment" in page
     assert b"Nothing matches" in people.client("bob").get("/deployments/?q=zzz").content
 
 
-def test_the_totals_tell_the_ends_apart(people):
+def test_totals_count_completed_and_stopped_separately(people):
     for outcome in ("completed", "stopped", "stopped"):
         Deployment.objects.filter(pk=people.deploy("bob").pk).update(status="Completed", outcome=outcome)
     totals = people.client("bob").get("/deployments/").context["listing"].totals
@@ -67,7 +67,7 @@ def test_the_list_filters_sorts_and_totals(people):
     assert client.get("/deployments/?sort=nonsense&status=nonsense&page=nonsense").status_code == 200
 
 
-def test_the_list_pages(people):
+def test_list_is_paginated(people):
     first = people.deploy("bob")
     Deployment.objects.bulk_create(
         Deployment(
@@ -86,7 +86,7 @@ def test_the_list_pages(people):
 
 
 @pytest.mark.parametrize("path", ["/", "/deployments/"])
-def test_lists_ask_a_constant_number_of_queries(path, people):
+def test_list_query_count_is_constant(path, people):
     client = people.client("alice")
     people.deploy("bob")
     client.get(path)
@@ -115,7 +115,7 @@ def test_the_detail_shows_why_it_failed_with_numbers(people):
 
 
 @pytest.mark.parametrize("tab", ["", "details/"])
-def test_the_detail_asks_a_constant_number_of_queries(people, tab):
+def test_detail_query_count_is_constant(people, tab):
     deployment = people.deploy("bob", status="Running")
     client = people.client("bob")
     path = f"/deployments/{deployment.pk}/{tab}"
@@ -135,7 +135,7 @@ def test_the_detail_asks_a_constant_number_of_queries(people, tab):
     assert len(many) == len(few)
 
 
-def test_a_shutdown_goes_through_the_door(people):
+def test_shutdown_button_stops_the_deployment(people):
     deployment = people.deploy("bob")
     answer = people.client("bob").post(f"/deployments/{deployment.pk}/shutdown/", follow=True)
     deployment.refresh_from_db()
@@ -145,7 +145,7 @@ def test_a_shutdown_goes_through_the_door(people):
     assert again.status_code == 200
 
 
-def test_the_editor_deploys(people):
+def test_editor_creates_a_deployment(people):
     answer = people.client("bob").post("/deployments/new/", {"source": SOURCE})
     deployment = Deployment.objects.get()
     assert answer["Location"] == f"/deployments/{deployment.pk}/"
@@ -162,7 +162,7 @@ def test_the_editor_keeps_the_text_and_shows_every_error(people):
     assert not Deployment.objects.exists()
 
 
-def test_the_check_names_lines(people):
+def test_editor_check_reports_errors_with_line_numbers(people):
     client = people.client("bob")
     good = client.post("/deployments/check/", {"source": SOURCE}).json()
     assert good["valid"] is True
@@ -191,14 +191,14 @@ def test_deploy_again_starts_from_the_same_text(people):
     assert page.context["source"] == deployment.source
 
 
-def test_examples_are_offered(people):
+def test_editor_offers_the_examples(people):
     page = people.client("bob").get("/deployments/new/?example=hello")
     assert "hello" in {example.name for example in load_examples()}
     assert page.context["source"].strip()
     assert extract_leading_comment("# One.\n# Two.\n#\n# More.\nversion: V1") == "One. Two."
 
 
-def test_a_partial_has_no_bar(people):
+def test_partial_response_has_no_page_frame(people):
     deployment = people.deploy("bob")
     partial = people.client("bob").get(f"/deployments/{deployment.pk}/", headers={"X-Live": "1"}).content
     assert b"<html" not in partial
@@ -236,7 +236,7 @@ START = at(0)
         ("Failed", [], "done failed waiting waiting waiting"),
     ],
 )
-def test_steps(status, events, states):
+def test_progress_steps_have_the_expected_states_and_durations(status, events, states):
     told = build_launch_steps(
         status=status,
         created=START,
@@ -251,7 +251,7 @@ def test_steps(status, events, states):
     assert all(step.seconds is None for step in told if step.state == "waiting")
 
 
-def test_what_it_uses_is_on_its_page_and_not_for_strangers(people):
+def test_usage_is_shown_on_the_page_and_hidden_from_other_users(people):
     deployment = people.deploy("bob")
     allocation = instance_row(
         deployment,
@@ -282,7 +282,7 @@ def test_what_it_uses_is_on_its_page_and_not_for_strangers(people):
     assert people.client("charlie").get(f"/api/v1/allocations/{allocation.pk}/samples/").status_code == 404
 
 
-def test_empty_states_say_when_figures_come(people):
+def test_empty_usage_panel_explains_when_figures_appear(people):
     deployment = people.deploy("bob")
     path = f"/deployments/{deployment.pk}/stats/"
     assert "ten seconds after its start" in people.client("bob").get(path).content.decode()
@@ -304,7 +304,7 @@ def test_empty_states_say_when_figures_come(people):
         ("running", "starting", "", 0, ["health: starting", "not checked yet"]),
     ],
 )
-def test_health_is_shown_with_its_last_answer(people, status, health, detail, failures, words):
+def test_health_is_shown_with_the_last_check_result(people, status, health, detail, failures, words):
     deployment = people.deploy("bob")
     made = {"status": status, "health": health, "health_detail": detail, "health_failures": failures}
     deployment_advance(deployment.pk)
@@ -355,7 +355,7 @@ def test_the_timeline_shows_one_kind_and_can_be_exported(people):
     assert f"as=csv&amp;deployment={deployment.pk}&amp;kind=notice" in one
 
 
-def test_what_has_ended_is_deleted_through_the_door(people):
+def test_only_an_ended_deployment_can_be_deleted_from_its_page(people):
     deployment = people.deploy("bob")
     path = f"/deployments/{deployment.pk}/delete/"
     refused = people.client("bob").post(path, follow=True).content
@@ -386,7 +386,7 @@ def test_the_editor_takes_a_compose_file_and_says_what_differs(people):
     assert [item["path"] for item in broken["errors"]] == ["services.db"]
 
 
-def test_a_new_version_keeps_the_name_also_beside_the_old_one(people):
+def test_new_version_keeps_the_name_when_run_beside_the_old_one(people):
     old = people.deploy("bob", status="Running")
     people.client("bob").post("/deployments/new/", {"source": SOURCE, "running": old.name})
     assert set(Deployment.objects.values_list("name", "desired")) == {(old.name, "run")}

@@ -41,7 +41,7 @@ def main_of(deployment: Deployment) -> Any:
     return parse_ensemble(deployment.source).require_ensemble().allocations["main"]
 
 
-def test_the_fields_count_and_no_text_beside_them(people):
+def test_form_deploys_its_field_values_and_ignores_the_source_text(people):
     form = fields(name="mine", image="other:1", results="out", volumes="data:/data", cores="3")
     answer = people.client("bob").post(NEW, form | {"size": "small", "source": "stale: text"})
     made = Deployment.objects.get()
@@ -59,7 +59,7 @@ def test_a_wrong_field_gets_the_focus_and_the_others_keep_their_values(people):
     assert 'id="more-options" open' in page and "NAME=value, one a line" in page
 
 
-def test_a_secret_is_made_in_the_form_and_never_sent_back(people):
+def test_secret_is_stored_from_the_form_and_never_echoed(people):
     bob, secret = people.client("bob"), {"secret-name": "data.token", "secret-value": VALUE}
     stored = bob.post(NEW, fields() | secret | {"act": "secret"})
     assert stored.context["asked"].secrets == ("data.token",) and not Deployment.objects.exists()
@@ -79,7 +79,7 @@ def test_deploy_takes_a_secret_that_was_typed_but_not_stored(people):
     assert "POSTGRES_PASSWORD=${secret:DB}" in Deployment.objects.get().source
 
 
-def test_fields_and_text_turn_into_each_other(people):
+def test_form_fields_and_source_text_convert_both_ways(people):
     bob = people.client("bob")
     form = fields("jupyterlab", volume="mine", variables="A=1") | {"secret": "KEY", "size": "medium"}
     text = bob.post(NEW, form | {"act": "text"}).context["source"]
@@ -100,7 +100,7 @@ def test_deploy_again_shows_the_fields_and_takes_their_name(people):
     assert set(Deployment.objects.values_list("name", flat=True)) == {"first", "second"}
 
 
-def test_no_sample_is_a_value_and_an_image_with_a_port_is_a_service(people):
+def test_placeholders_are_not_values_and_an_image_with_a_port_is_a_service(people):
     bob = people.client("bob")
     page = bob.get(NEW)
     assert page.context["summary"].fit is Fit.UNFILLED and "aria-invalid" not in page.text
@@ -114,7 +114,7 @@ def test_no_sample_is_a_value_and_an_image_with_a_port_is_a_service(people):
     assert made == {"nginx": ("service", ()), "alpine": ("task", ("ls",))}
 
 
-def test_the_summary_names_machine_and_owner_but_no_own_price_and_holds_nothing(people):
+def test_summary_shows_machine_and_owner_without_own_price_and_reserves_nothing(people):
     Node.objects.update(price={"amount": "0", "currency": "EUR", "core": "0.10"})
     answer = people.client("bob").post(SUMMARY, fields(cores="0.5", ram="0.25", disk="1"))
     summary, (place,) = answer.context["summary"], answer.context["places"]
@@ -126,13 +126,13 @@ def test_the_summary_names_machine_and_owner_but_no_own_price_and_holds_nothing(
     assert not (Deployment.objects.exists() or Bid.objects.exists() or Reservation.objects.exists())
 
 
-def test_the_machines_stay_on_offer_while_a_field_is_wrong(people):
+def test_machine_choices_remain_while_a_field_is_invalid(people):
     answer = people.client("bob").post(SUMMARY, fields(port="0", node=people.node.peer_id))
     assert (answer.context["summary"].fit, answer.context["wrong"]) == (Fit.WRONG, "port")
     assert [one.peer_id for one in answer.context["places"]] == [people.node.peer_id]
 
 
-def test_fields_of_a_template_that_is_gone_deploy_nothing(people):
+def test_form_of_a_removed_template_deploys_nothing(people):
     answer = people.client("bob").post(NEW, fields() | {"template": "gone"}, follow=True)
     assert b"no longer has the template" in answer.content and not Deployment.objects.exists()
 
@@ -149,13 +149,13 @@ def test_a_template_shows_each_of_its_fields(people, template):
     ] == []
 
 
-def test_the_command_ends_only_after_the_whole_text():
+def test_heredoc_delimiter_of_the_shown_command_does_not_occur_in_the_text():
     first, *text, last = format_deploy_command("a: 1\r\nEND\r\n", ["--team", "my lab/x"]).split("\n")
     assert shlex.split(first)[1:] == ["deploy", "-f", "-", "--team", "my lab/x", f"<<{last}"]
     assert text == ["a: 1", "END"] and last not in text
 
 
 @given(st.lists(st.from_regex(r"\A(lab/x/)?[A-Za-z][\w.-]{0,8}\Z"), max_size=4))
-def test_chosen_secrets_are_told_from_other_variables(names):
+def test_secret_lines_are_separated_from_other_variables(names):
     others = "A=1\nB=x${secret:B}\nC=${secret:D}"
     assert split_secret_lines(append_secret_lines(others, names)) == (others, tuple(names))

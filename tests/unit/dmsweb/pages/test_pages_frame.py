@@ -42,7 +42,7 @@ def test_the_title_is_escaped_once(people):
     assert "a<b" not in page
 
 
-def test_the_path_leads_through_the_entries_above_a_page(people):
+def test_breadcrumbs_list_the_parent_pages(people):
     client = people.client("alice")
     assert links(client.get("/peers/messages/").text, "You are here") == {
         "Machines": "/nodes/",
@@ -51,7 +51,7 @@ def test_the_path_leads_through_the_entries_above_a_page(people):
     assert links(client.get("/nodes/").text, "You are here") == {}
 
 
-def test_pages_one_level_down_show_only_below_the_open_entry(people):
+def test_subpages_are_shown_only_below_the_active_sidebar_entry(people):
     client = people.client("alice")
     assert "Topology" not in links(client.get("/").text, "Main")
     assert "Topology" in links(client.get("/nodes/").text, "Main")
@@ -83,7 +83,7 @@ def test_search_finds_machines_and_pages(people):
     assert hits(people.client("bob"), "topo") == {}
 
 
-def test_search_puts_the_very_name_first_and_leads_to_the_rest(people):
+def test_search_ranks_an_exact_name_first_and_links_to_more_results(people):
     for name in ("web-2", "web", *(f"a{number}-web" for number in range(SHOWN))):
         Deployment.objects.filter(pk=people.deploy("bob").pk).update(name=name)
     client = people.client("bob")
@@ -92,7 +92,7 @@ def test_search_puts_the_very_name_first_and_leads_to_the_rest(people):
 
 
 @pytest.mark.parametrize("words", ["%", "_", "\x00?", "<script>", "x" * 5_000])
-def test_search_takes_odd_words_as_they_are(people, words):
+def test_search_escapes_special_characters(people, words):
     people.deploy("bob")
     page = people.client("bob").get("/search/", {"q": words}).text
     assert "Nothing that you may see" in page
