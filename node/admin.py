@@ -73,7 +73,8 @@ def invoke_and_report(
     try:
         flash_success(request, f"{what} {done}", invoke_as_user(request, behavior, payload))
     except Refusal as refusal:
-        messages.error(request, f"{what}: {refusal.detail_with_hint}")
+        explanation = "; ".join(filter(None, (refusal.detail, refusal.hint)))
+        messages.error(request, f"{what}: {explanation}")
 
 
 class LineListField(forms.JSONField):
@@ -150,22 +151,12 @@ class NodeForm(forms.ModelForm):  # type: ignore[type-arg]
 class NodeAdmin(ReadOnlyAdmin):
     """The page of a node. A root can change its location and allowances; the audit log records it.
 
-    `dmsweb.pages.admin.nodes` adds the list, and registers both.
+    `dmsweb.pages.admin.nodes` adds the list and the groups of fields, and registers the result.
     """
 
     form = NodeForm
     search_fields = ["name", "hostname", "peer_id"]
     exclude = ["public_key"]
-    readonly_fields = [
-        "identity",
-        "name",
-        "peer_id",
-        "cid",
-        "hostname",
-        "hardware",
-        "executors",
-        "last_seen_at",
-    ]
     change_form_template = "admin/node.html"
 
     def get_urls(self) -> list[URLPattern]:

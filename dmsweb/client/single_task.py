@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.version import is_version_at_least
-from deployments.spec.ensemble.job_defaults import add_job_variables
+from deployments.spec.ensemble.job_defaults import SINGLE_JOB_NAME, add_job_variables
 from deployments.spec.ensemble.model import FREE, FREE_DISK_SINCE, LIMIT
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.problems import ProblemReport
@@ -33,7 +33,6 @@ from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.session import SiteSession
 from node.machine.rules.executors import get_abilities
 
-ALLOCATION: Final = "main"
 NODE: Final = "here"
 LONGEST_NAME: Final = 60
 # The working directory of the command, if a folder was uploaded. A sandbox always has this one.
@@ -125,13 +124,13 @@ class SingleTask:
             allocation["move_after"] = f"{self.move_after:.0f}s"
         if self.volumes:
             allocation["volume"] = [parse_volume_option(text) for text in self.volumes]
-        node: dict[str, Any] = {"allocations": [ALLOCATION]}
+        node: dict[str, Any] = {"allocations": [SINGLE_JOB_NAME]}
         if self.ports:
             node["ports"] = [parse_port_option(text) for text in self.ports]
         return {
             "version": "V1",
             "metadata": {"name": self.name or self._format_default_name()},
-            "allocations": {ALLOCATION: allocation},
+            "allocations": {SINGLE_JOB_NAME: allocation},
             "nodes": {NODE: node},
         } | ({"sleep_after": f"{self.sleep_after:.0f}s"} if self.sleep_after else {})
 
@@ -243,7 +242,7 @@ def _escape_secret_references(value: str) -> str:
 def parse_port_option(text: str) -> dict[str, object]:
     """Return the port of the option --port. Raises ShorthandError."""
     try:
-        return parse_port_shorthand(text, ALLOCATION)
+        return parse_port_shorthand(text, SINGLE_JOB_NAME)
     except ShorthandError as error:
         raise ShorthandError(f"--port {error}") from None
 

@@ -41,7 +41,8 @@ DAY_S = 86_400
 LIST, CHECK, INSPECT = "/dms/cap/list", "/dms/cap/check", "/dms/cap/inspect"
 GRANT, DELEGATE, RENEW = "/dms/cap/grant", "/dms/cap/delegate", "/dms/cap/renew"
 # The depth of a token counts the tokens that may rest on it. Using the token takes one of them.
-DEPTHS = (("0", "freely"), ("1", "no"), ("2", "once"), ("3", "twice in a row"))
+# The form preselects the first choice.
+DEPTHS = (("1", "no"), ("2", "once"), ("3", "twice in a row"), ("0", "freely"))
 # The members of a request, and the form fields that they come from.
 FIELDS = {
     "Subject": "subject",

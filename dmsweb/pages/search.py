@@ -24,9 +24,9 @@ from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.secret.selectors import secrets_visible_to
 from deployments.storage.volume.selectors import volumes_visible_to
 from dmsweb.accounts.models import User
+from dmsweb.pages.admin.ports import is_port_in_use
 from dmsweb.pages.navigation import DEPLOYMENTS, build_navigation
 from node.actors.invocation import can_invoke
-from node.models import PortReservation
 from node.pages.storage_lists import SEARCH_MAX
 from node.selectors import nodes_visible_to, peers_visible_to
 
@@ -107,7 +107,7 @@ def _search_pages(request: HttpRequest, identity: Identity, query: str) -> Itera
 
 def _search_ports_and_tokens(query: str) -> Iterator[SearchHit]:
     """Yield the admin's lists that have this port, or a token for a key with this ending."""
-    if query.isdecimal() and PortReservation.objects.filter(port=int(query)).exists():
+    if is_port_in_use(query):
         yield SearchHit(f"Port {query}", reverse("admin:node_portreservation_changelist", query={"q": query}))
     if len(query) >= KEY_ENDING_MIN and Token.objects.filter(subject__endswith=query).exists():
         url = reverse("admin:capabilities_token_changelist", query={"q": query})

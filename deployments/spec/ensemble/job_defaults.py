@@ -1,10 +1,12 @@
-"""The environment that `run`, the Python API and the form give a job."""
+"""The name and the environment that a job gets by default."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Final
 
+# The one allocation of a single job.
+SINGLE_JOB_NAME: Final = "main"
 # Without it, `print` shows nothing until 8 KiB have come together, and a stop loses that text.
 UNBUFFERED: Final = "PYTHONUNBUFFERED"
 

@@ -1,7 +1,8 @@
-"""The admin's list of allocations."""
+"""The admin's list and page of allocations."""
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -10,28 +11,34 @@ from django.db.models import Case, CharField, Exists, OuterRef, Q, QuerySet, Val
 from django.db.models.lookups import In
 from django.http import HttpRequest
 from django.urls import reverse
+from django.utils.html import format_html
 from django.utils.text import Truncator
 
 from capabilities.admin import build_fixed_values_filter
 from capabilities.paging import prefix_related_fields
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part
-from deployments.models.allocation import RESTARTING, STANDING
-from deployments.rules.states import AllocationStatus
+from deployments.models.allocation import PAUSED_INSTANCE, RESTARTING, STANDING
+from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
 from deployments.spec.ensemble.model import AllocationType
 from dmsweb.pages.admin.columns import (
-    DetailedAdmin,
+    format_allocation_name,
+    format_allocation_title,
     render_deployment_link,
     render_identity_link,
     render_links,
     render_node_link,
+    render_row_link,
     render_with_note,
 )
+from dmsweb.pages.admin.detail import DetailedAdmin, RelatedTable, build_related_table
 from dmsweb.pages.admin.filters import ChoiceFilter, DeploymentFilter, NodeFilter, OwnerFilter
 from dmsweb.pages.templatetags.dms import amount, badge, said, time_ago
+from dmsweb.pages.templatetags.panel import NOTHING
 from node.admin import invoke_and_report
 from node.machine.rules.executors import list_executor_names
 from node.machine.rules.quantities import GIB
 from node.models import DOCUMENTS as NODE_DOCUMENTS
+from node.models import PortReservation
 from node.pages.rules.states import get_state_label
 
 RESTART = "/dms/node/allocation/restart"
@@ -124,7 +131,7 @@ class AllocationAdmin(DetailedAdmin[str]):
     """Allocations: whose they are, where they run, and what they hold."""
 
     list_display = [
-        "name",
+        "display_name",
         "deployment_link",
         "owner_link",
         "node_link",
@@ -152,7 +159,42 @@ class AllocationAdmin(DetailedAdmin[str]):
     ordering = ["-created_at", "id"]
     search_fields = ["id", "name", "deployment__name", "owner__name", "node__name"]
     search_help_text = "Name or owner"
-    readonly_fields = ("state", "reserved", "links")
+    fieldsets = [
+        ("Allocation", {"fields": ["state", "deployment_link", "owner_link", "node_link", "links"]}),
+        ("Workload", {"fields": ["type", "executor", "image_name", "command", "reserved", "exposed"]}),
+        ("Times", {"fields": ["created_at", "started_at", "ended_at", "max_duration_s"]}),
+        ("Health and outcome", {"fields": ["health", "exit_code", "detail", "warnings"]}),
+        ("Network", {"fields": ["dns_name", "priv_addr", "host", "ports"], "classes": ["collapse"]}),
+        (
+            "Updates and moves",
+            {
+                "fields": [
+                    ("current", "spare", "predecessor", "version"),
+                    ("leave_reason", "blocked_by", "blocked_reason"),
+                ],
+                "classes": ["collapse"],
+            },
+        ),
+        (
+            "Interruptions and checkpoints",
+            {
+                "fields": [
+                    ("interruption", "evicted", "resume", "restart_at"),
+                    ("checkpoint", "checkpoint_due", "checkpoint_problem", "held_bytes"),
+                ],
+                "classes": ["collapse"],
+            },
+        ),
+        ("Specification", {"fields": ["spec", "rights", "tariff", "contract"], "classes": ["collapse"]}),
+    ]
+    exclude = ["deployment", "owner", "node", "replaces"]  # links with better names show these
+    help_texts = {
+        "owner_link": "The person or site that submitted the deployment.",
+        "node_link": "The machine on which this instance was placed.",
+        "reserved": "The resources that the node has reserved for this instance.",
+        "command": "Empty if the allocation runs the default command of its image.",
+        "predecessor": "The instance that this one replaced in an update or a move.",
+    }
     actions = ["stop", "restart"]
     action_warnings = {
         "stop": "These allocations stop, and stay stopped. The rest of their deployments continues.",
@@ -167,7 +209,58 @@ class AllocationAdmin(DetailedAdmin[str]):
 
     def describe_row(self, row: Allocation) -> str:
         """Name the allocation with its deployment, owner and node."""
-        return f"{row.name} of {row.owner}/{row.deployment.name} on {row.node}"
+        place = f"{row.owner}/{row.deployment.name} on {row.node}"
+        return f"{row.name} of {place}" if format_allocation_name(row) == row.name else place
+
+    def format_title(self, row: Allocation) -> str:
+        """Name the allocation with its deployment."""
+        title = format_allocation_title(row)
+        return title if row.current else f"{title} (not the current instance)"
+
+    def list_row_actions(self, row: Allocation) -> Iterable[str]:
+        """Offer a stop and a restart until the instance has ended."""
+        return () if row.status in ALLOCATION_TERMINAL else ("restart", "stop")
+
+    def list_related_tables(self, row: Allocation) -> Iterable[RelatedTable]:
+        """Return the instance's ports and attempts, and the other allocations of its deployment."""
+        yield build_related_table(
+            "Published ports",
+            PortReservation.objects.filter(allocation_id=row.pk).order_by("port"),
+            ["public_port", "inner_port", "state", "since"],
+        )
+        yield build_related_table(
+            "Attempts, newest first",
+            row.attempts.order_by("-number"),
+            ["number", "why", "started_at", "ended_at", "cause", "exit_code"],
+        )
+        yield build_related_table(
+            "Other allocations of the deployment",
+            row.deployment.allocations.exclude(pk=row.pk).select_related("node"),
+            ["display_name", "node_link", "reserved", "state", "started"],
+            reverse("admin:deployments_allocation_changelist", query={"deployment": row.deployment_id}),
+        )
+
+    @admin.display(description="name", ordering="name")
+    def display_name(self, allocation: Allocation) -> str:
+        """The name of the service, task or single job."""
+        return format_allocation_name(allocation)
+
+    @admin.display(description="image")
+    def image_name(self, allocation: Allocation) -> str:
+        """The image as the owner named it."""
+        return allocation.workload.image or NOTHING
+
+    @admin.display
+    def command(self, allocation: Allocation) -> str:
+        """The command, quoted as for a shell."""
+        command = shlex.join(allocation.workload.cmd or ())
+        return format_html("<code>{}</code>", command) if command else NOTHING
+
+    @admin.display(description="replaces")
+    def predecessor(self, allocation: Allocation) -> str:
+        """A link to the replaced instance."""
+        replaced = allocation.replaces
+        return render_row_link(replaced, self.describe_row(replaced)) if replaced else NOTHING
 
     @admin.display(description="deployment", ordering="deployment__name")
     def deployment_link(self, allocation: Allocation) -> str:
@@ -214,8 +307,14 @@ class AllocationAdmin(DetailedAdmin[str]):
 
     @admin.action(description="Stop")
     def stop(self, request: HttpRequest, rows: QuerySet[Allocation]) -> None:
-        """Stop the chosen allocations."""
-        self._invoke_on_each(request, STOP, rows, "is being stopped")
+        """Stop the chosen allocations that have not ended."""
+        # Sleeping and paused allocations will start again, so the behavior decides about them.
+        ended = rows.filter(status__in=ALLOCATION_TERMINAL, deployment__asleep_at=None).exclude(
+            PAUSED_INSTANCE
+        )
+        for row in ended:
+            self.message_user(request, f"Allocation {self.describe_row(row)} has already ended")
+        self._invoke_on_each(request, STOP, rows.exclude(pk__in=ended), "is being stopped")
 
     @admin.action(description="Restart")
     def restart(self, request: HttpRequest, rows: QuerySet[Allocation]) -> None:

@@ -1,48 +1,20 @@
-"""Cells that the main lists share, and the base class that loads their data for a whole page at once."""
+"""Cells that the main lists share."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Any, Generic, TypeVar
+from collections.abc import Iterable
 
 from django.contrib.admin.utils import quote
 from django.db.models import Model
-from django.http import HttpRequest
 from django.urls import reverse
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
-from capabilities.admin import ReadOnlyAdmin
 from capabilities.models import Identity
-from deployments.models import Deployment
+from deployments.models import Allocation, Deployment
+from deployments.spec.ensemble.job_defaults import SINGLE_JOB_NAME
 from node.models import Node
 from node.pages.rules.formats import shorten_id
-
-Details = TypeVar("Details")
-
-
-class DetailedAdmin(ReadOnlyAdmin, Generic[Details]):
-    """A list whose columns need data that no foreign key leads to, so `list_select_related` cannot load it."""
-
-    def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        """Begin the page of a row with the computed fields, which Django puts last."""
-        return sorted(super().get_fields(request, obj), key=lambda name: name not in self.readonly_fields)
-
-    def load_details(self, rows: Sequence[Any]) -> list[Details]:
-        """Return the details of each row, with a fixed number of queries."""
-        raise NotImplementedError
-
-    def prepare_rows(self, rows: Sequence[Model]) -> None:
-        """Cache the details on the rows, because all requests share the admin object."""
-        for row, details in zip(rows, self.load_details(rows), strict=True):
-            vars(row)["admin_details"] = details
-
-    def get_details(self, row: Model) -> Details:
-        """Return the details of a row. Outside a list, the first call loads them."""
-        if "admin_details" not in vars(row):
-            self.prepare_rows([row])
-        details: Details = vars(row)["admin_details"]
-        return details
 
 
 def render_link(url: str, text: object) -> SafeString:
@@ -88,3 +60,14 @@ def render_node_link(node: Node) -> SafeString:
     if node.site:
         return format_html('<a class="other-site" href="{}">{}</a>', reverse("nodes"), node.name)
     return render_row_link(node, node.name)
+
+
+def format_allocation_name(allocation: Allocation) -> str:
+    """Return the name of a service or task. All single jobs share one name, so they take their deployment's."""
+    return allocation.deployment.name if allocation.name == SINGLE_JOB_NAME else allocation.name
+
+
+def format_allocation_title(allocation: Allocation) -> str:
+    """Return a name that needs no context, such as `web of shop`."""
+    name, deployment_name = format_allocation_name(allocation), allocation.deployment.name
+    return name if name == deployment_name else f"{name} of {deployment_name}"

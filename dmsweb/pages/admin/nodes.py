@@ -1,4 +1,4 @@
-"""The admin's list of nodes, with their used and free resources."""
+"""The admin's list and page of nodes, with their used and free resources."""
 
 from __future__ import annotations
 
@@ -14,9 +14,11 @@ from django.http import HttpRequest
 from django.urls import reverse
 from django.utils import timezone
 
-from dmsweb.pages.admin.columns import DetailedAdmin, render_links, render_with_note
+from deployments.rules.states import ALLOCATION_TERMINAL
+from dmsweb.pages.admin.columns import render_links, render_with_note
+from dmsweb.pages.admin.detail import DetailedAdmin, RelatedTable, build_related_table
 from dmsweb.pages.admin.filters import ChoiceFilter
-from dmsweb.pages.templatetags.dms import badge, time_ago
+from dmsweb.pages.templatetags.dms import amount, badge, time_ago
 from dmsweb.pages.templatetags.panel import NOTHING
 from node.admin import NodeAdmin, invoke_and_report
 from node.capability.views import BENCHMARK
@@ -176,8 +178,30 @@ class NodeListAdmin(NodeAdmin, DetailedAdmin[NodeLoad]):
     list_filter = [NodeStateFilter, CoresFilter, MemoryFilter, GpusFilter]
     ordering = ["name"]
     search_help_text = "Name or host"
-    readonly_fields = ["state", "cores", "memory", "gpus", "links", *NodeAdmin.readonly_fields]
-    fields = [*readonly_fields, "location", "allowances"]
+    fieldsets = [
+        ("Node", {"fields": ["state", "hostname", "release", "last_seen_at", "created_at"]}),
+        ("Capacity", {"fields": ["offer", "cores", "memory", "gpus", "price"]}),
+        ("Settings", {"fields": ["location", "allowances"], "classes": ["editable"]}),
+        ("Hardware and executors", {"fields": ["hardware", "executors"], "classes": ["collapse"]}),
+        ("Firewall", {"fields": ["firewall", "firewall_waived_by"], "classes": ["collapse"]}),
+        (
+            "Drains and outages",
+            {
+                "fields": [
+                    ("draining_at", "drain_reason", "drain_moves_services", "drain_deadline", "drained_at"),
+                    ("left_at", "lost_at", "removed_at"),
+                ],
+                "classes": ["collapse"],
+            },
+        ),
+    ]
+    editable_fields = ("location", "allowances")
+    help_texts = {
+        "state": "Whether the node accepts new work.",
+        "offer": "The share of the machine that workloads may reserve.",
+        "cores": "Used means reserved by workloads, whatever their load.",
+        "gpus": "A GPU is unavailable if it is faulty, or if its owner is using it.",
+    }
     actions = ["benchmark", "drain", "resume"]
     action_warnings = {
         "drain": "These nodes take no new work until you end the drain. Running work continues; "
@@ -195,6 +219,36 @@ class NodeListAdmin(NodeAdmin, DetailedAdmin[NodeLoad]):
     def describe_row(self, row: Node) -> str:
         """Name the node and count its work."""
         return f"{row.name}, with {format_count(self.get_details(row).allocation_count, 'allocation')}"
+
+    def format_title(self, row: Node) -> str:
+        """Return the node's name."""
+        return row.name
+
+    def list_row_actions(self, row: Node) -> Iterable[str]:
+        """Offer a benchmark, and the start or the end of a drain."""
+        return ["benchmark", "resume" if row.draining_at else "drain"]
+
+    def list_related_tables(self, row: Node) -> Iterable[RelatedTable]:
+        """Return the node's unfinished allocations and its ports."""
+        query = {"node": str(row.pk)}
+        allocations = row.allocations.exclude(status__in=ALLOCATION_TERMINAL).order_by("-created_at")
+        yield build_related_table(
+            "Active allocations",
+            allocations.select_related("deployment", "owner"),
+            ["display_name", "deployment_link", "owner_link", "reserved", "state", "started"],
+            reverse("admin:deployments_allocation_changelist", query=query),
+        )
+        yield build_related_table(
+            "Ports",
+            row.ports.order_by("port"),
+            ["public_port", "inner_port", "deployment", "service", "state"],
+            reverse("admin:node_portreservation_changelist", query=query),
+        )
+
+    @admin.display
+    def offer(self, node: Node) -> str:
+        """The resources that the node offers."""
+        return amount(read_row_resources(node.onboarding)) if hasattr(node, "onboarding") else NOTHING
 
     @admin.display
     def state(self, node: Node) -> str:

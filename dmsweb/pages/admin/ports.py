@@ -1,4 +1,4 @@
-"""The admin's list of public ports, with who holds each."""
+"""The admin's list and page of public ports, with who holds each."""
 
 from __future__ import annotations
 
@@ -8,19 +8,21 @@ from typing import Any
 
 from django.contrib import admin
 from django.db.models import Q, QuerySet
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse
 
 from capabilities.models import Identity
 from capabilities.paging import prefix_related_fields
 from deployments.models import Allocation
 from dmsweb.pages.admin.columns import (
-    DetailedAdmin,
+    format_allocation_name,
+    format_allocation_title,
     render_deployment_link,
     render_identity_link,
     render_node_link,
     render_row_link,
     render_with_note,
 )
+from dmsweb.pages.admin.detail import DetailedAdmin, RelatedTable, build_related_table
 from dmsweb.pages.admin.filters import ChoiceFilter, DeploymentFilter, NodeFilter, OwnerFilter
 from dmsweb.pages.templatetags.dms import badge, time_ago
 from dmsweb.pages.templatetags.panel import NOTHING
@@ -63,6 +65,28 @@ def _list_inner_ports() -> Iterator[tuple[int, int]]:
 
 def _match_inner_port(number: int) -> Q:
     return Q(pk__in=[pk for pk, inner_port in _list_inner_ports() if inner_port == number])
+
+
+def _select_unpublished_listeners(port: int) -> QuerySet[Allocation]:
+    """Return the running or sleeping allocations that have this port inside, but no public port for it here."""
+    publishers = PortReservation.objects.filter(_match_inner_port(port)).values("allocation_id")
+    return Allocation.objects.filter(
+        Q(status=Allocation.Status.RUNNING) | Q(deployment__asleep_at__isnull=False, current=True),
+        exposed__regex=rf"(^| ){port}( |$)",
+    ).exclude(pk__in=publishers)
+
+
+def _is_port_number(word: str) -> bool:
+    return word.isdecimal() and len(word) <= PORT_DIGITS_MAX
+
+
+def is_port_in_use(word: str) -> bool:
+    """Return whether the word is a port number for which the list has a result."""
+    if not _is_port_number(word):
+        return False
+    port = int(word)
+    reservations = PortReservation.objects.filter(Q(port=port) | _match_inner_port(port))
+    return reservations.exists() or _select_unpublished_listeners(port).exists()
 
 
 class PortDeploymentFilter(DeploymentFilter):
@@ -153,15 +177,52 @@ class PortAdmin(DetailedAdmin[PortHolder]):
     ordering = ["port", "node__name", "is_waiting"]
     search_fields = ["allocation_id"]
     search_help_text = "Port or name"
-    readonly_fields = ("deployment", "service", "owner", "inner_port", "state")
-    exclude = ["is_waiting"]  # the state says it in words
+    change_list_template = "admin/ports.html"
+    fieldsets = [
+        ("Port", {"fields": ["state", "port", "inner_port", "node", "created_at"]}),
+        ("Holder", {"fields": ["service", "deployment", "owner"]}),
+    ]
+    help_texts = {
+        "state": "The port is in use while its holder runs, and reserved before that.",
+        "inner_port": "The port inside the container, to which the node forwards connections.",
+        "service": "The allocation that holds the port. Empty until the allocation has been created.",
+        "owner": "The person or site that submitted the deployment.",
+    }
+
+    def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> HttpResponse:
+        """Answer the search for a port number also with the services that do not publish that port."""
+        context = dict(extra_context or {})
+        if _is_port_number(word := request.GET.get("q", "").strip()):
+            context["unpublished"] = build_related_table(
+                f"Services with the unpublished port {word}",
+                _select_unpublished_listeners(int(word)).select_related("deployment", "owner", "node"),
+                ["display_name", "deployment_link", "owner_link", "node_link", "state"],
+            )
+        return super().changelist_view(request, context)
+
+    def format_title(self, row: PortReservation) -> str:
+        """Name the port with its node and its holder."""
+        allocation = self.get_details(row).allocation
+        title = f"Port {row.port} on {row.node.name}"
+        return f"{title}, for {format_allocation_title(allocation)}" if allocation else title
+
+    def list_related_tables(self, row: PortReservation) -> Iterable[RelatedTable]:
+        """Return the holder's other ports, and the other reservations of this port during an update."""
+        others = PortReservation.objects.exclude(pk=row.pk).order_by("port")
+        columns = ["public_port", "inner_port", "deployment", "service", "state"]
+        yield build_related_table(
+            "Other ports of the service", others.filter(allocation_id=row.allocation_id), columns
+        )
+        yield build_related_table(
+            "Other reservations of this port", others.filter(node=row.node, port=row.port), columns
+        )
 
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
     ) -> tuple[QuerySet[Any], bool]:
         """Take a number for a public or inner port, and any other word for a part of a name or id."""
         for word in search_term.split():
-            if word.isdecimal() and len(word) <= PORT_DIGITS_MAX:
+            if _is_port_number(word):
                 queryset = queryset.filter(Q(port=int(word)) | _match_inner_port(int(word)))
             else:
                 queryset = queryset.filter(
@@ -205,7 +266,7 @@ class PortAdmin(DetailedAdmin[PortHolder]):
     def service(self, row: PortReservation) -> str:
         """The allocation that holds it."""
         allocation = self.get_details(row).allocation
-        return render_row_link(allocation, allocation.name) if allocation else NOTHING
+        return render_row_link(allocation, format_allocation_name(allocation)) if allocation else NOTHING
 
     @admin.display
     def owner(self, row: PortReservation) -> str:

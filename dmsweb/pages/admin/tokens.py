@@ -1,4 +1,4 @@
-"""The admin's list of UCAN tokens, with their delegation chains."""
+"""The admin's list and page of UCAN tokens, with their delegation chains."""
 
 from __future__ import annotations
 
@@ -25,19 +25,20 @@ from capabilities.token.rules.tokens import Token as SignedToken
 from capabilities.token.selectors import TokenState, compute_token_state
 from capabilities.token.services import list_expiring_grants
 from dmsweb.pages.admin.columns import (
-    DetailedAdmin,
     format_identity_name,
     render_identity_link,
     render_link,
     render_row_link,
     render_with_note,
 )
+from dmsweb.pages.admin.detail import DetailedAdmin, RelatedTable, build_related_table
 from dmsweb.pages.admin.filters import ChoiceFilter, RelatedFilter
 from dmsweb.pages.caps import GRANT, capabilities, capabilities_do
 from dmsweb.pages.templatetags.dms import badge, short_id, short_ids, time_ago
 from dmsweb.pages.templatetags.panel import NOTHING
 from node.actors.invocation import can_invoke
 from node.admin import invoke_and_report
+from node.models import Invitation
 from node.pages.panel import render_in_admin
 from node.pages.rules.formats import format_count, shorten_id
 
@@ -65,6 +66,7 @@ class TokenDetails:
     role: str
     chain: list[ChainLink]
     delegates: list[str]
+    invitation: Invitation | None
 
 
 def _select_unexpired_tokens() -> QuerySet[Token]:
@@ -180,7 +182,9 @@ class ExpiryFilter(ChoiceFilter):
     def filter_rows(self, rows: QuerySet[Any], value: str) -> QuerySet[Any]:
         """Return the tokens that expire within these days."""
         now = timezone.now()
-        return rows.filter(revoked_at=None, expires_at__range=(now, now + timedelta(days=int(value))))
+        expiring = Q(expires_at__range=(now, now + timedelta(days=int(value))))
+        invited = Q(subject__in=Invitation.objects.filter(expiring).values("did"))
+        return rows.filter(expiring | invited, revoked_at=None)
 
 
 class ChainFilter(ChoiceFilter):
@@ -214,7 +218,20 @@ class TokenAdmin(DetailedAdmin[TokenDetails]):
     list_select_related = ["owner"]
     search_fields = ["subject", "issuer", "owner__name", "capabilities"]
     search_help_text = "Name or path"
-    readonly_fields = ("state", "chain", "links")
+    fieldsets = [
+        ("Token", {"fields": ["state", "subject_link", "issuer_link", "chain", "links"]}),
+        ("Validity", {"fields": ["expiry", "created_at", "revoked_at"]}),
+        ("Rights", {"fields": ["role", "action", "capabilities", "topics", "audience"]}),
+        ("Signed document", {"fields": ["document"], "classes": ["collapse"]}),
+    ]
+    exclude = ["owner"]  # it is the subject
+    help_texts = {
+        "state": "A token is void if an earlier token of its chain has expired or was revoked.",
+        "subject_link": "The person, site or key that holds the token.",
+        "issuer_link": "The person or site that signed the token.",
+        "chain": "The holders through which these rights have passed, beginning with the first issuer.",
+        "role": "The role for which the token was issued, if any.",
+    }
     change_list_template = "admin/tokens.html"
     actions = ["revoke"]
     action_warnings = {"revoke": "These tokens stop working at once. This cannot be undone."}
@@ -257,6 +274,7 @@ class TokenAdmin(DetailedAdmin[TokenDetails]):
         ):
             children[child.parent_id].append(child)
         now, revoked = timezone.now(), get_site_context().anchors.revoked
+        invitations = Invitation.objects.in_bulk({row.subject for row in rows}, field_name="did")
         expiring_ids = {token.pk for token in list_expiring_grants(now)}
         return [
             TokenDetails(
@@ -271,6 +289,7 @@ class TokenAdmin(DetailedAdmin[TokenDetails]):
                     ),
                 ],
                 delegates=sorted(_collect_delegates(row, children)),
+                invitation=invitations.get(row.subject),
             )
             for row, chain in zip(rows, chains, strict=True)
         ]
@@ -283,6 +302,37 @@ class TokenAdmin(DetailedAdmin[TokenDetails]):
         if details.delegates:
             text += f", and what was delegated from it to {', '.join(details.delegates)}"
         return text
+
+    def format_title(self, row: Token) -> str:
+        """Name the token with its holder and role."""
+        role = self.get_details(row).role
+        title = f"Token {row.pk} of {format_identity_name(row.owner)}"
+        return f"{title}, for the role {role}" if role else title
+
+    def list_row_actions(self, row: Token) -> Iterable[str]:
+        """Offer to revoke a token that still works."""
+        return (
+            ["revoke"] if self.get_details(row).state in (TokenState.IN_FORCE, TokenState.ENDS_SOON) else []
+        )
+
+    def list_related_tables(self, row: Token) -> Iterable[RelatedTable]:
+        """Return the tokens that were delegated from this one, and the holder's other tokens."""
+        yield build_related_table(
+            "Delegated from this token",
+            row.children.select_related("owner"),
+            ["number", "subject_link", "paths", "state", "expiry"],
+        )
+        yield build_related_table(
+            "Other tokens of the holder",
+            _select_unexpired_tokens().filter(owner=row.owner).exclude(pk=row.pk),
+            ["number", "issuer_link", "paths", "state", "expiry"],
+            reverse("admin:capabilities_token_changelist", query={"owner": row.owner_id}),
+        )
+
+    @admin.display
+    def role(self, token: Token) -> str:
+        """The role that gives its paths."""
+        return self.get_details(token).role or NOTHING
 
     @admin.display(description="token", ordering="pk")
     def number(self, token: Token) -> str:
@@ -314,8 +364,12 @@ class TokenAdmin(DetailedAdmin[TokenDetails]):
 
     @admin.display(ordering="expires_at")
     def expiry(self, token: Token) -> str:
-        """When it expires, unless it is revoked."""
-        return NOTHING if token.revoked_at else time_ago(token.expires_at)
+        """When it stops working. An invitation's token lasts longer, but only to explain the refusal."""
+        if token.revoked_at:
+            return NOTHING
+        if invitation := self.get_details(token).invitation:
+            return render_with_note(time_ago(invitation.expires_at), f"invitation: {invitation.state}")
+        return time_ago(token.expires_at)
 
     @admin.display(description="delegation chain")
     def chain(self, token: Token) -> str:

@@ -114,11 +114,12 @@ def test_allocation_actions_invoke_audited_behaviors(people, action, why):
     assert f"Allocation hello of bob/of-bob on {row.node} is " in answer.content.decode()
     entry = AuditEntry.objects.get(path=f"/dms/node/allocation/{action}")
     assert (entry.source, entry.actor, entry.outcome) == ("admin", people.identity("alice").did, "allowed")
-    # What has ended is refused, and the person reads why.
+    # Nothing happens to an ended allocation, and the person reads why.
     world.ended(row, "stopped")
     Deployment.objects.filter(pk=deployment.pk).update(status="Completed")
     again = people.client("alice").post(reverse("admin:deployments_allocation_changelist"), data, follow=True)
-    assert re.search(r'alert-error"[^>]*>.*<div>Allocation hello', again.content.decode())
+    explanation = {"stop": "has already ended", "restart": "while it is Running; start it again"}[action]
+    assert re.search(f"<div>Allocation hello[^<]*{explanation}", again.text)
 
 
 def test_releasing_a_reservation_shuts_down_its_deployment(people):
