@@ -1,4 +1,4 @@
-"""The admin's main lists: their cells, filters, links and actions, and their number of queries."""
+"""The admin's main lists and the pages of their rows: cells, filters, links, actions, and number of queries."""
 
 from __future__ import annotations
 
@@ -9,17 +9,21 @@ from itertools import product
 
 import pytest
 from django.contrib import admin
+from django.contrib.admin.utils import quote
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
+from django.urls import reverse
 from django.utils import timezone
 
 from capabilities.models import AuditEntry, Token
+from capabilities.rules.refusal import Refusal
 from capabilities.selectors import select_token_by_key
 from capabilities.services import delegate_capabilities, grant_capabilities
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Part
 from deployments.models.allocation import STANDING, Desired
-from node.actors.invocation import can_invoke
+from dmsweb.pages.caps import GRANT
+from node.actors.invocation import can_invoke, invoke
 from node.models import BenchmarkRun, Node, Onboarding, PortReservation
 from tests.unit.deployments import world
 from tests.unit.deployments.world import GIB
@@ -302,3 +306,94 @@ def test_queries_do_not_grow_with_the_rows(people, client, web):
         grant_and_delegate(people)
         add_node(f"spare{number}")
     assert count_queries() == few
+
+
+def open_row(client, row):
+    response = client.get(
+        reverse(f"admin:{row._meta.app_label}_{row._meta.model_name}_change", args=[quote(row.pk)])
+    )
+    assert response.status_code == 200
+    return response
+
+
+def list_related_names(response):
+    tables = response.context["related_tables"]
+    return {table.title: [extract_text(cells[0][1]) for cells in table.rows] for table in tables}
+
+
+def test_pages_have_recognisable_titles_and_related_rows(people, client, web):
+    granted, delegated = grant_and_delegate(people)
+    port, node = PortReservation.objects.get(allocation_id=web.pk), people.node
+    for row, title, related in (
+        (node, node.name, {"Active allocations": ["web", "store"]}),
+        (web, "web of web-app", {"Published ports": [str(port.port)], "Attempts, newest first": ["1"]}),
+        (port, f"Port {port.port} on {node.name}, for web of web-app", {}),
+        (granted, f"Token {granted.pk} of bob", {"Delegated from this token": [f"Token {delegated.pk}"]}),
+    ):
+        response = open_row(client, row)
+        assert re.findall(r"<h1[^>]*>(.*?)</h1>", response.text) == [title]
+        assert related.items() <= list_related_names(response).items()
+
+
+def test_single_job_has_the_name_of_its_deployment(people, client):
+    job = start_service(people, "bob", "main")
+    assert [row["Name"] for row in read_rows(client, ALLOCATIONS)] == ["main-app"]
+    assert open_row(client, job).context["title"] == "main-app"
+
+
+def test_allocation_page_shows_help_and_units_and_folds_internals(client, web):
+    Allocation.objects.filter(pk=web.pk).update(held_bytes=3 * GIB, max_duration_s=7200)
+    visible, _, folded = open_row(client, web).text.partition('<details class="card card-form">')
+    assert f"2 h {Allocation._meta.get_field('max_duration_s').help_text}" in extract_text(visible)
+    assert "3 GiB" in extract_text(folded)
+    assert str(Allocation._meta.get_field("generation").help_text) in extract_text(folded)
+
+
+def test_other_admin_pages_show_the_help_of_read_only_fields(people, client, web):
+    assert str(Deployment._meta.get_field("id").help_text) in extract_text(
+        open_row(client, web.deployment).text
+    )
+
+
+def test_names_stay_text_on_the_pages_of_rows(people, client, web):
+    granted, _ = grant_and_delegate(people)
+    Deployment.objects.update(name="<i>app")
+    type(web.owner).objects.filter(pk=web.owner_id).update(name="<i>bob")
+    for row in (people.node, web, PortReservation.objects.get(allocation_id=web.pk), granted):
+        page = open_row(client, row).text
+        assert "&lt;i&gt;bob" in page and "<i>bob" not in page and "<i>app" not in page
+
+
+def test_page_offers_only_the_actions_that_fit_the_state(client, web):
+    assert [action.name for action in open_row(client, web).context["row_actions"]] == ["restart", "stop"]
+    Allocation.objects.filter(pk=web.pk).update(status="failed")
+    assert open_row(client, web).context["row_actions"] == []
+
+
+def test_search_finds_a_service_whose_port_is_not_published(client, web):
+    def list_unpublished(port):
+        table = client.get(PORTS, {"q": port}).context["unpublished"]
+        return [extract_text(cells[0][1]) for cells in table.rows]
+
+    Allocation.objects.filter(pk=web.pk).update(exposed="8080 9090")
+    assert [list_unpublished(port) for port in (9090, 909, 8080)] == [["web"], [], []]
+    assert "Services with the unpublished port 9090" in client.get(PORTS, {"q": 9090}).text
+    assert f'href="{PORTS}?q=9090"' in client.get("/search/", {"q": 9090}).text
+    Allocation.objects.filter(pk=web.pk).update(status="failed")
+    assert list_unpublished(9090) == []
+
+
+def test_token_of_an_invitation_shows_when_the_invitation_expires(people, client, monkeypatch):
+    monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
+    invoke(identity=people.identity("alice"), path="/dms/node/peers/invite", payload={}, source="rest")
+    (row,) = read_rows(client, TOKENS, expiry=7)
+    assert row["Expiry"] == "in 7 d invitation: open"
+
+
+def test_grant_form_by_default_issues_a_token_that_works_but_cannot_be_delegated(people, client):
+    bob, form = people.identity("bob"), client.get(f"{TOKENS}add/").text
+    depth = re.search(r'name="depth"><option value="(\d)"', form)[1]
+    client.post(f"{TOKENS}add/", {"do": GRANT, "subject": bob.did, "capabilities": DRAIN, "depth": depth})
+    assert can_invoke(bob, DRAIN)
+    with pytest.raises(Refusal):
+        delegate_capabilities(bob, people.identity("charlie").did, [DRAIN], timedelta(days=1))
