@@ -205,7 +205,7 @@ def test_manage_py_test_runs_tests_without_touching_the_home(tmp_path):
     stock = Stock(tmp_path / "home")
     said = stock.manage("test", "tests.unit.test_layout", "-k", "only_the_gate", "--failfast", "-v", "2")
     assert (
-        "test_only_the_gate_asks_for_budget_quota_consent_and_allowances PASSED" in said
+        "test_only_listed_modules_check_budget_quota_consent_and_allowances PASSED" in said
         and "1 passed" in said
     )
     assert "no tests are called nosuch" in stock.manage("test", "nosuch", code=1)

@@ -47,7 +47,7 @@ def anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_link_targets_and_anchors_exist(page: Path) -> None:
     prose = INDENTED.sub("", BLOCK.sub("", page.read_text(encoding="utf-8")))
     for link in LINK.findall(prose):
         if re.match(r"[a-z]+:", link):
@@ -65,7 +65,7 @@ def test_links_lead_somewhere(page: Path) -> None:
     [page for page in PAGES if page.name != "commands.md"],
     ids=lambda page: str(page.relative_to(ROOT)),
 )
-def test_commands_exist(page: Path) -> None:
+def test_documented_commands_and_options_exist(page: Path) -> None:
     context = click.Context(cli)
     for line in COMMAND.findall(page.read_text(encoding="utf-8")):
         command: click.Command = cli
@@ -116,7 +116,7 @@ def test_the_guide_has_examples_and_teaches_one_verb_for_each_job() -> None:
         assert verbs.isdisjoint({*ALIASES, "get"}), page.name
 
 
-def test_the_generated_files_are_those_of_the_code(tmp_path: Path) -> None:
+def test_generated_pages_are_up_to_date(tmp_path: Path) -> None:
     # Commands are listed in the order of their imports, which other tests have changed in this process.
     subprocess.run([sys.executable, ROOT / "manage.py", "manual", "--folder", tmp_path], check=True)
     assert (tmp_path / "reference/commands.md").exists()

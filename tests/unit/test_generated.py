@@ -33,7 +33,7 @@ def test_no_migration_is_missing(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.slow
-def test_the_api_document_is_that_of_the_code(tmp_path: Path) -> None:
+def test_committed_openapi_document_is_up_to_date(tmp_path: Path) -> None:
     call_command("spectacular", format="openapi-json", file=str(tmp_path / "openapi.json"))
     found, wanted = (
         (one / "openapi.json").read_text("utf-8").splitlines() for one in (ROOT / "docs", tmp_path)
@@ -42,7 +42,7 @@ def test_the_api_document_is_that_of_the_code(tmp_path: Path) -> None:
     assert not difference, f"{difference}\nWrite it again with: {WRITE}"
 
 
-def test_the_types_of_the_command_line_are_those_of_the_api_document() -> None:
+def test_command_line_types_match_the_openapi_document() -> None:
     is_current = STUB.read_text("utf-8") == answers_stub()
     assert is_current, "write them again with: manage.py answers"
 

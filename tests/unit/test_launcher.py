@@ -38,7 +38,7 @@ def test_child_processes_find_the_checkout() -> None:
 
 
 @pytest.mark.xdist_group("together")
-def test_groups_are_kept_together(request: pytest.FixtureRequest) -> None:
+def test_xdist_group_is_part_of_the_test_id(request: pytest.FixtureRequest) -> None:
     """The scheduler reads a test's group from its id; a pytest that loses it spreads what is dear over all workers."""
     if "PYTEST_XDIST_WORKER" in os.environ:
         assert request.node.nodeid.endswith("@together")
@@ -55,7 +55,7 @@ def test_only_missing_packages_of_the_chosen_groups_are_installed(monkeypatch: p
     assert {"golang-go", "nginx", "chromium-headless-shell"}.intersection(missing) == {"golang-go"}
 
 
-def test_an_engine_that_answers_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_running_docker_engine_is_not_restarted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine, "check_engine", lambda: CheckResult("docker", True, "answers"))
     monkeypatch.setattr(engine, "_start", lambda program, folder: pytest.fail("started another"))
     with engine.docker_engine():
@@ -74,7 +74,7 @@ def test_an_engine_that_does_not_start_at_first_is_started_again(monkeypatch: py
     assert tries == ["/usr/sbin/dockerd"] * 2
 
 
-def test_what_is_compiled_before_the_run_is_what_pytest_looks_for(tmp_path: Path) -> None:
+def test_precompiled_test_modules_are_used_by_pytest(tmp_path: Path) -> None:
     path = tmp_path / "test_small.py"
     path.write_text("def test_small():\n    assert 1 == 1\n")
     compiling.compile_all([path])

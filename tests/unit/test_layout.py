@@ -20,7 +20,7 @@ FOLDERS = {path: folder for paths, folder in ROW.findall(GUIDE) for path in re.f
 
 
 @pytest.mark.parametrize("room", ROOMS)
-def test_the_page_names_every_topic(room):
+def test_architecture_page_names_every_topic(room):
     section = PAGE.partition(f"### `{room}`")[2].partition("\n#")[0]
     topics = {one.parent.name for one in (ROOT / room).glob("*/__init__.py")} - {
         "migrations",
@@ -30,7 +30,7 @@ def test_the_page_names_every_topic(room):
     assert topics - set(re.findall(r"`(\w+)`", section)) == set()
 
 
-def test_a_behavior_lies_where_its_path_says():
+def test_each_behavior_is_defined_in_the_package_for_its_path():
     astray = []
     for entry in REGISTRY:
         named = max(
@@ -44,13 +44,13 @@ def test_a_behavior_lies_where_its_path_says():
 
 
 @pytest.mark.parametrize("room", ROOMS)
-def test_the_unit_tests_lie_in_folders_like_the_source(room):
+def test_unit_test_folders_mirror_source_folders(room):
     tests = ROOT / "tests" / "unit" / room
     folders = {one.parent.relative_to(tests) for one in tests.rglob("test_*.py")}
     assert {str(folder) for folder in folders if not (ROOT / room / folder).is_dir()} == set()
 
 
-def test_no_module_of_deployments_imports_one_that_imports_it():
+def test_deployments_package_has_no_import_cycle():
     graph = grimp.build_graph(*ROOMS, exclude_type_checking_imports=True, cache_dir=None)
     imported = {
         module: {
@@ -63,7 +63,7 @@ def test_no_module_of_deployments_imports_one_that_imports_it():
     assert list(TopologicalSorter(imported).static_order())  # it raises an error with a circle
 
 
-def test_only_the_gate_asks_for_budget_quota_consent_and_allowances():
+def test_only_listed_modules_check_budget_quota_consent_and_allowances():
     checks = re.compile(
         r"(?<!def )\b(require_budget|require_quota|require_allowed_sites|require_allowed_options)\("
     )

@@ -31,12 +31,12 @@ def words(markup: str) -> list[str]:
     return html.unescape(re.sub(r"<[^>]+>", " ", markup)).split()
 
 
-def test_the_pages_have_the_order_of_help(built: Path) -> None:
+def test_site_navigation_has_the_same_order_as_help(built: Path) -> None:
     listed = re.findall(r'class="reference internal" href="([\w/-]+)/"', (built / "index.html").read_text())
     assert listed == [CONTENTS, *(entry.name for chapter in load_chapters() for entry in chapter.entries)]
 
 
-def test_each_page_has_the_words_that_it_has_in_help(built: Path) -> None:
+def test_each_page_has_the_same_text_as_in_help(built: Path) -> None:
     """The two read Markdown with different libraries, which disagree about some lists and escapes."""
     for name in map_page_sources():
         page = (built / name / "index.html").read_text("utf-8")
@@ -44,7 +44,7 @@ def test_each_page_has_the_words_that_it_has_in_help(built: Path) -> None:
         assert words(text) == words(load_manual_page(name).html), name
 
 
-def test_the_search_knows_the_sections(built: Path) -> None:
+def test_search_index_includes_sections(built: Path) -> None:
     index = json.loads((built / "search" / "search_index.json").read_text("utf-8"))
     assert {one["location"]: one["title"] for one in index["docs"]}[
         "reference/queue/#fair-share-and-priority"
@@ -55,7 +55,7 @@ def test_the_site_loads_nothing_from_another_host(built: Path) -> None:
     assert re.findall(r'<(?:script|link|img)[^>]*="(?:https?:)?//', (built / "index.html").read_text()) == []
 
 
-def test_diagrams_are_pictures() -> None:
+def test_manual_has_no_mermaid_diagrams() -> None:
     assert [
         name for name, path in map_page_sources().items() if "```mermaid" in path.read_text("utf-8")
     ] == []

@@ -30,7 +30,7 @@ def test_a_moved_module_is_the_same_one_under_its_old_name(old):
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_every_documented_name_is_where_it_was():
+def test_every_documented_name_imports_from_its_old_location():
     missing = []
     for module, name in DOCUMENTED:
         try:
@@ -52,6 +52,6 @@ def test_a_documented_name_imports_in_a_new_process():
     )
 
 
-def test_no_file_hides_an_old_name():
+def test_no_file_shadows_an_old_module_name():
     hidden = [old for old in MOVED if (ROOT / old.replace(".", "/")).with_suffix(".py").exists()]
     assert hidden == []

@@ -23,7 +23,7 @@ def rows() -> dict[str, tuple[str, str, str]]:
         }
 
 
-def test_every_symbol_has_its_line() -> None:
+def test_every_original_symbol_has_a_csv_row() -> None:
     require("shared")
     shared = Path(os.environ.get("DMS_SHARED") or ROOT.parent / "shared")
     symbols = read(shared / "seed")
@@ -32,14 +32,14 @@ def test_every_symbol_has_its_line() -> None:
 
 
 @pytest.mark.parametrize("pointer", sorted({here for here, _, _ in rows().values() if here}))
-def test_what_it_points_to_exists(pointer: str) -> None:
+def test_each_mapped_symbol_exists(pointer: str) -> None:
     module, _, names = pointer.partition(":")
     found = importlib.import_module(module)
     for name in names.split("."):
         found = getattr(found, name)
 
 
-def test_every_line_has_a_test_or_a_reason() -> None:
+def test_every_row_has_a_test_or_a_reason() -> None:
     for symbol, (here, test, reason) in rows().items():
         assert reason or here, f"{symbol}: neither here nor explained"
         assert test or not here, f"{symbol}: no test shows it"

@@ -68,7 +68,7 @@ LEFT_OUT = {
 }
 
 
-def test_each_changing_behavior_is_in_the_walk_or_has_a_reason():
+def test_each_mutating_behavior_is_in_the_end_to_end_walk_or_has_an_exemption():
     changing = {one.path for one in REGISTRY if one.changes and not one.path.startswith("/test/")}
     walked = {path for step in STEPS for path in step.behaviors}
     listed = [f"/dms/{path}" for paths in LEFT_OUT.values() for path in paths.split()]

@@ -283,14 +283,14 @@ def behavior_outcome(scene: Scene, path: str, letters: str) -> str:
 
 
 @pytest.mark.quick
-def test_the_table_has_every_behavior() -> None:
+def test_access_matrix_covers_every_behavior() -> None:
     declared = {entry.path for entry in REGISTRY if not entry.path.startswith("/test/")}
     assert declared - set(BEHAVIORS) == set(), "say in BEHAVIORS who may"
     assert set(BEHAVIORS) - declared == set(), "gone"
 
 
 @pytest.mark.quick
-def test_the_table_has_every_route() -> None:
+def test_access_matrix_covers_every_route() -> None:
     assert routes().keys() - ROUTES.keys() == set(), "say in ROUTES who may"
     assert ROUTES.keys() - routes().keys() == set(), "gone"
 

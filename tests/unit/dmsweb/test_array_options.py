@@ -23,7 +23,7 @@ from dmsweb.cli.main import run
         ("--array-file empty", "no line with text"),
     ],
 )
-def test_a_bad_option_is_refused_with_its_fault(
+def test_invalid_array_option_is_refused_with_the_reason(
     options: str,
     fault: str,
     tmp_path: Path,

@@ -44,7 +44,7 @@ def test_only_envelopes_arrive_without_tls_and_under_a_name_that_is_not_allowed(
     assert client.post("/login/", secure=True).status_code == 400
 
 
-def test_an_unexpected_error_names_its_request_and_nothing_else(echo, monkeypatch):
+def test_unexpected_error_reveals_only_the_request_id(echo, monkeypatch):
     def breaks(*args, **kwargs):
         raise ZeroDivisionError("secret of the implementation")
 
@@ -118,11 +118,11 @@ def ask():
     return ask
 
 
-async def test_requests_in_turn_use_threads_again(ask):
+async def test_sequential_requests_reuse_threads(ask):
     assert len({await ask() for _ in range(20)}) < 10
 
 
-async def test_a_thread_that_is_still_busy_is_left_alone(ask):
+async def test_busy_thread_is_not_reused(ask):
     entered, leave = threading.Event(), threading.Event()
     busy = []
 

@@ -40,7 +40,7 @@ def test_a_pickle_that_somebody_puts_into_redis_is_not_loaded(cache_at, redis_ur
     assert (cache.get("times", []), cache.get_many(["times"])) == ([], {})
 
 
-def test_clearing_leaves_the_queues(cache_at, redis_url):
+def test_clearing_the_cache_keeps_task_queues(cache_at, redis_url):
     cache, client = cache_at(redis_url), redis.Redis.from_url(redis_url)
     client.rpush("a queue", "a task")
     assert cache.add("count", 1)
@@ -67,7 +67,7 @@ def test_a_password_may_have_a_comma(cache_at, tmp_path):
         assert client.get(cache.make_key("key")) == b"1"
 
 
-def test_a_process_goes_on_with_its_own_counts_until_redis_is_back(cache_at, tmp_path):
+def test_cache_falls_back_to_local_counts_until_redis_is_back(cache_at, tmp_path):
     with redis_server(tmp_path) as url:
         cache = cache_at(url)
         cache.set("attempts", [1])
@@ -100,7 +100,7 @@ def test_only_the_first_call_waits_for_a_silent_redis(cache_at, tmp_path, monkey
             silent.accept()
 
 
-def test_people_log_in_and_wrong_passwords_count_without_redis(cache_at, tmp_path, client, people):
+def test_login_and_failed_attempt_limits_work_without_redis(cache_at, tmp_path, client, people):
     cache_at(f"unix://{tmp_path}/none")
 
     def status(name, password):

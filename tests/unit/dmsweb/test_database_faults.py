@@ -47,7 +47,7 @@ def test_other_errors_stay_internal(error):
         ("post", "/api/v1/dms/node/deployment/list", "deployments_deployment"),
     ],
 )
-def test_timeout_is_answered_with_503(people, method, path, table):
+def test_database_timeout_is_answered_with_503(people, method, path, table):
     def time_out(execute, sql, *arguments):
         if table in sql:
             with connection.wrap_database_errors:

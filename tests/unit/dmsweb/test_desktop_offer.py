@@ -29,7 +29,7 @@ ONBOARD = "/dms/node/onboarding/onboard"
         ("eight-card server", {}, False),
     ],
 )
-def test_first_offer_with_a_screen_is_interruptible_and_says_so(pc, machine, choices, expected):
+def test_first_offer_on_a_pc_with_a_screen_is_interruptible_with_a_note(pc, machine, choices, expected):
     pc.install(MACHINES[machine])
     pc.onboard(NoGPU=True, Provisional=True)
     notes = pc.invoke(ONBOARD, **choices).get("notes") or []
@@ -83,7 +83,7 @@ def test_owner_is_asked_once_whether_work_keeps_the_pc_awake(pc, monkeypatch, an
 
 
 @pytest.mark.parametrize("machine", ["WSL2", "eight-card server"])
-def test_owner_is_not_asked_where_the_lock_has_no_use(pc, machine):
+def test_owner_is_not_asked_where_the_sleep_inhibitor_has_no_effect(pc, machine):
     pc.install(MACHINES[machine])
     assert not pc.invoke(ONBOARD).get("ask_keep_awake")
     assert [field.name for field in OnboardForm(node=pc.node).list_switches()] == ["interruptible"]

@@ -23,7 +23,7 @@ def call(here: House, path: str, **payload: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("member", ["Weight", "Share"])
-def test_a_weight_is_set_under_both_names(here: House, member: str) -> None:
+def test_queue_weight_can_be_set_under_its_old_and_new_name(here: House, member: str) -> None:
     answer = call(here, "/dms/node/queue/share", Name="person", **{member: 2})
     assert answer == {"Name": "person", "Share": 2.0, "UsedOfShare": 0.0}
 
@@ -31,14 +31,14 @@ def test_a_weight_is_set_under_both_names(here: House, member: str) -> None:
 @pytest.mark.parametrize(
     ("one", "other"), [("owner_percent", "owner_share"), ("owner_share", "owner_percent")]
 )
-def test_the_limit_of_one_owner_is_one_preference_under_both_names(here: House, one: str, other: str) -> None:
+def test_owner_share_preference_works_under_its_old_and_new_name(here: House, one: str, other: str) -> None:
     path = "/dms/node/preferences/set"
     assert call(here, path, Preferences={one: 50})["Preferences"] == {"owner_share": 50.0}
     assert call(here, path, Preferences={other: None})["Preferences"] == {}
 
 
 @pytest.mark.parametrize(("present", "former"), FORMER_VARIABLES.items())
-def test_a_setting_is_read_under_both_names_and_the_present_one_wins(present: str, former: str) -> None:
+def test_setting_is_read_under_both_names_and_the_new_one_wins(present: str, former: str) -> None:
     name = present.removeprefix("DMS_").lower()
     assert getattr(Numbers.from_environment({former: "37"}), name) == 37
     assert getattr(Numbers.from_environment({former: "37", present: "38"}), name) == 38

@@ -20,7 +20,7 @@ from tests.unit.dmsweb.gpu_pc import GIB, list_cards, make_job
 pytestmark = pytest.mark.slow
 
 
-def test_first_offer_follows_the_machine_and_replaces_that_of_the_demo(pc):
+def test_first_offer_is_sized_to_the_machine_and_replaces_the_demo_offer(pc):
     pc.onboard(cpu=1, ram=4, disk=2, NoGPU=True, Provisional=True)
     pc.change_card(0, processes=(DESKTOP, GAME))
     offer = pc.onboard()

@@ -116,7 +116,7 @@ def test_owner_is_notified_once_and_a_driver_update_ends_no_job(pc, machine, not
     assert Notice.objects.filter(kind="gpu_faulty").count() == notices
 
 
-def test_job_that_died_of_dead_cuda_waits_and_the_owner_learns_the_repair(pc):
+def test_job_that_died_of_broken_cuda_waits_and_the_owner_is_shown_the_fix(pc):
     pc.install(Machine((RTX_4090,)))
     pc.onboard(GPUs="all")
     job = run(pc, make_job(1))
@@ -145,14 +145,14 @@ def test_job_that_dies_of_dead_cuda_during_its_launch_waits_for_the_repair(pc):
     assert pc.advance(job) == "Running"
 
 
-def test_full_card_does_not_excuse_a_crash(pc):
+def test_crash_is_not_blamed_on_a_gpu_whose_memory_is_full(pc):
     allocation = run(pc, make_job(1)).allocations.get()
     pc.simulation.set_cuda_error(CUDA_OUT_OF_MEMORY)
     assert examine_gpus_after(allocation, CRASH) == CRASH
     assert not pc.node.onboarding.gpu_faults
 
 
-def test_only_a_crash_right_after_a_resume_is_excused_while_cuda_works(pc, suspend):
+def test_only_a_crash_right_after_a_resume_is_blamed_on_the_gpu_while_cuda_works(pc, suspend):
     allocation = run(pc, make_job(1)).allocations.get()
     allocation.started_at -= timedelta(hours=1)
     suspend()

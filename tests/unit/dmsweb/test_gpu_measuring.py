@@ -94,7 +94,7 @@ def test_used_memory_leaves_out_the_reserve_of_the_driver(simulation):
         pytest.param((replace(WINDOWS_DESKTOP, used_mib=6_000),), GpuStatus.USED_BY_OWNER, id="paused game"),
     ],
 )
-def test_state_of_a_card_under_wsl2(simulation, processes, status):
+def test_gpu_status_is_detected_under_wsl2(simulation, processes, status):
     simulation.install(MACHINES["Windows PC"])
     simulation.change_card(0, processes=processes)
     (use,) = list_gpu_uses()

@@ -44,7 +44,7 @@ def test_refusal_names_the_offer_that_frees_a_card_with_a_large_desktop(pc):
 
 
 @pytest.mark.parametrize("name", MACHINES)
-def test_onboard_list_and_plan_with_defaults(pc, name):
+def test_default_onboarding_lists_and_places_the_expected_gpus(pc, name):
     free, granted = DEFAULTS[name]
     pc.install(MACHINES[name])
     assert len(pc.onboard()["gpus"]) == free
@@ -73,7 +73,7 @@ def test_onboard_list_and_plan_with_defaults(pc, name):
         ("MIG", "1g.10gb", [2]),
     ],
 )
-def test_demand_gets_the_cards_that_it_means(pc, name, wanted, granted):
+def test_gpu_request_is_granted_the_matching_cards(pc, name, wanted, granted):
     pc.install(MACHINES[name])
     pc.onboard()
     assert list_cards(pc.place(make_job(wanted))) == granted
@@ -137,7 +137,7 @@ def test_integrated_graphics_in_an_offer_of_0_4_is_used_only_when_named(pc):
 
 
 @pytest.mark.parametrize("program", [GAME, Process(3, used_mib=21_000)])
-def test_card_that_its_owner_uses_is_free_nowhere(pc, program):
+def test_card_in_use_by_its_owner_is_never_shown_as_free(pc, program):
     pc.onboard()
     pc.change_card(1, processes=(program,))
     assert pc.plan(make_job(2)) == "2 GPUs wanted, 1 free; its owner uses the other"
@@ -178,7 +178,7 @@ def test_successor_gets_the_card_that_its_predecessor_keeps_busy(pc):
     assert list_cards(pc.place(ensemble, replace_same=True)) == [0]
 
 
-def test_idle_card_goes_before_one_that_plays_a_video(pc):
+def test_idle_card_is_preferred_to_one_that_plays_a_video(pc):
     pc.onboard()
     pc.change_card(0, processes=(replace(DESKTOP, load=35),))
     assert [list_cards(pc.place(make_job(1))) for _ in range(2)] == [[1], [0]]

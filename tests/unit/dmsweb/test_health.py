@@ -16,13 +16,13 @@ def fresh(monkeypatch):
     monkeypatch.setattr(monitoring, "_migrated", [])
 
 
-def test_the_process_answers():
+def test_livez_returns_ok_without_caching():
     answer = Client().get("/livez")
     assert (answer.status_code, answer.json()) == (200, {"status": "ok"})
     assert "no-store" in answer.headers["Cache-Control"]
 
 
-def test_ready_with_everything_in_place(settings, redis_url, monkeypatch):
+def test_readyz_returns_ready_when_all_checks_pass(settings, redis_url, monkeypatch):
     settings.REDIS_URL = redis_url
     monkeypatch.setattr(monitoring, "is_schema_current", lambda: True)
     answer = Client().get("/readyz")
@@ -30,7 +30,7 @@ def test_ready_with_everything_in_place(settings, redis_url, monkeypatch):
     assert answer.json()["ready"]
 
 
-def test_not_ready_says_each_reason(settings, tmp_path, monkeypatch):
+def test_readyz_returns_503_with_each_failing_reason(settings, tmp_path, monkeypatch):
     settings.REDIS_URL = f"unix://{tmp_path}/no-redis.sock"
     monkeypatch.setattr(monitoring, "is_schema_current", lambda: False)
     answer = Client().get("/readyz")
@@ -41,7 +41,7 @@ def test_not_ready_says_each_reason(settings, tmp_path, monkeypatch):
     assert "./dms up" in checks["migrations"]["reason"]
 
 
-def test_the_record_of_migrations_notices_a_change(settings, tmp_path, monkeypatch):
+def test_schema_marker_detects_changed_migrations(settings, tmp_path, monkeypatch):
     from dmsweb.home import Home
 
     home = Home(tmp_path)

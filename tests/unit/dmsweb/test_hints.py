@@ -115,7 +115,7 @@ def fault(words: str) -> str:
     return ""
 
 
-def test_every_command_that_is_named_exists() -> None:
+def test_every_command_named_in_a_message_exists() -> None:
     named = {(path, found[1].strip()) for path, text in said() for found in COMMAND.finditer(text)}
     assert len(named) > 150
     wrong = [f"{path}: ./dms {words}: {reason}" for path, words in sorted(named) if (reason := fault(words))]
@@ -142,7 +142,7 @@ def test_a_misspelled_command_is_found(text: str, corrections: list[str]) -> Non
     assert list_misspelled_commands(text) == corrections
 
 
-def test_every_option_that_a_hint_names_alone_is_one_of_its_verb() -> None:
+def test_every_option_named_in_a_hint_belongs_to_its_command() -> None:
     wrong = []
     for path, text in said():
         if not path.startswith(ROOMS[:3]) or "./dms" in text or not re.match(r"\w+ .*--[a-z]", text):
@@ -167,6 +167,6 @@ def test_every_option_that_a_hint_names_alone_is_one_of_its_verb() -> None:
         ("run --executor process -- echo --loud", ""),
     ],
 )
-def test_a_wrong_one_is_found(words: str, why: str) -> None:
+def test_checker_detects_an_unknown_command_or_option(words: str, why: str) -> None:
     assert fault(words) == why
     assert set(DEPLOY) <= set(COMMANDS)

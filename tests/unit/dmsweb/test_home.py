@@ -33,7 +33,7 @@ def test_a_new_home_is_private_whatever_the_umask(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("careless")
-def test_a_home_of_an_earlier_release_is_narrowed_but_for_what_is_the_workloads(tmp_path: Path) -> None:
+def test_old_home_is_made_private_except_for_workload_files(tmp_path: Path) -> None:
     home = Home(tmp_path / "home")
     files = ("log/web.log", "db/dms.sqlite3", "work/deployments/d1/n.a/attempt-1/stdout.log", "tls/key.pem")
     for name in (*files, "run/program", "work/volumes/0123/data/theirs", "work/process/n/x/etc/passwd"):

@@ -33,7 +33,7 @@ def crowd(people):
     return lambda begin, end: add(begin, end, node=people.node, owners=owners, now=now)
 
 
-def test_every_list_asks_as_many_queries_for_hundreds_as_for_ten(crowd, people):
+def test_every_list_has_a_constant_query_count(crowd, people):
     clients = {name: people.client(name) for name in ("alice", "bob")}
 
     def asked(count: int) -> dict[tuple[str, str], int]:
@@ -56,7 +56,7 @@ def test_every_list_asks_as_many_queries_for_hundreds_as_for_ten(crowd, people):
     assert max(many.values()) <= 32
 
 
-def test_pages_are_the_rows_in_their_order(crowd):
+def test_pages_return_rows_in_queryset_order(crowd):
     crowd(0, 60)
     rows = (
         Deployment.objects.filter(status="Completed").select_related("owner").order_by("-owner__name", "name")
@@ -126,7 +126,7 @@ def test_documents_are_the_last_columns_of_the_table(db, table, documents):
     assert columns[-len(documents) :] == documents
 
 
-def test_what_waits_is_shown_and_filtered_apart(crowd, people):
+def test_queued_deployments_are_shown_and_filtered_separately(crowd, people):
     crowd(0, FEW)
     bob = people.client("bob")
     listing = bob.get("/deployments/?status=queued").context["listing"]
@@ -141,7 +141,7 @@ def test_what_waits_is_shown_and_filtered_apart(crowd, people):
     assert b"Nothing matches" in bob.get("/deployments/?status=queued").content
 
 
-def test_people_see_what_happened_last_to_their_own(crowd, people):
+def test_latest_events_include_only_visible_deployments(crowd, people):
     crowd(0, 60)
     alice, bob, charlie = (people.identity(name) for name in ("alice", "bob", "charlie"))
     for person, seen in ((alice, {alice, bob}), (bob, {bob})):
@@ -159,7 +159,7 @@ def test_people_see_what_happened_last_to_their_own(crowd, people):
     assert not allocations_visible_to(alice).filter(deployment=old).exists()
 
 
-def test_a_search_finds_names_beginnings_of_ids_and_reasons(crowd, people):
+def test_search_matches_names_id_prefixes_and_reasons(crowd, people):
     crowd(0, FEW)
     client = people.client("alice")
 

@@ -24,7 +24,7 @@ def test_a_live_page_leaves_messages_to_the_next_page(people, ended):
     assert b"is deleted." not in browser.get("/deployments/").content
 
 
-def test_a_live_page_of_the_panel_adds_no_message_about_what_is_gone(people, ended):
+def test_live_admin_page_adds_no_message_about_a_deleted_row(people, ended):
     browser = people.client("alice")
     address = f"/admin/deployments/deployment/{ended.pk}/change/"
     assert b"data-live-gone" in browser.get(address).content

@@ -55,18 +55,18 @@ def meant(people):
 
 
 @pytest.mark.parametrize("status", ["Running", "Completed"])
-def test_a_name_means_the_own_deployment_before_a_shared_one(make, meant, status):
+def test_name_resolves_to_own_deployment_before_a_shared_one(make, meant, status):
     own, other = make("bob", "reports", status), make("charlie", "reports")
     assert meant("reports") == meant("bob/reports") == own
     assert meant("charlie/reports") == meant(f"{other.owner.did}/reports") == meant(other.pk[:8]) == other
 
 
-def test_a_name_means_the_own_deployment_of_an_administrator(people, make):
+def test_name_resolves_to_own_deployment_for_an_administrator_too(people, make):
     own, _ = make("alice", "reports", "Completed"), make("charlie", "reports")
     assert deployment_get(people.identity("alice"), "reports") == own
 
 
-def test_the_name_of_several_others_is_refused_with_the_choices(make, meant):
+def test_ambiguous_name_of_other_owners_is_refused_with_the_choices(make, meant):
     only = make("charlie", "reports", "Completed")
     assert meant("reports") == only
     make("alice", "reports")
@@ -75,7 +75,7 @@ def test_the_name_of_several_others_is_refused_with_the_choices(make, meant):
     assert refused.value.status == 409
 
 
-def test_a_shared_name_does_not_hide_an_owner_or_an_id(make, meant):
+def test_shared_deployment_name_does_not_shadow_an_owner_or_id(make, meant):
     own = make("bob", "web")
     make("charlie", own.pk[:8])
     make("charlie", "alice/reports")
@@ -92,7 +92,7 @@ def test_an_own_name_may_look_like_an_id_or_an_owner(make, meant):
     assert meant(other.pk) == other
 
 
-def test_a_site_does_not_hide_the_account_of_its_name(people, make, meant):
+def test_site_does_not_shadow_an_account_with_the_same_name(people, make, meant):
     real, job = make("charlie", "reports"), make("alice", "reports")
     site = Identity.objects.create(did="did:key:zSite", kind=Identity.Kind.PEER, name="charlie")
     Deployment.objects.filter(pk=job.pk).update(owner=site)
@@ -101,7 +101,7 @@ def test_a_site_does_not_hide_the_account_of_its_name(people, make, meant):
         meant("reports")
 
 
-def test_a_slash_for_cp_leads_to_an_allocation_or_follows_an_owner(people, make):
+def test_slash_in_a_cp_target_separates_allocation_or_owner(people, make):
     found = partial(get_allocation, people.identity("bob"), name="", to="")
     own, other, single = make("bob", "reports"), make("charlie", "reports"), make("charlie", "single")
     create_user("reports")
@@ -119,7 +119,7 @@ def test_a_slash_for_cp_leads_to_an_allocation_or_follows_an_owner(people, make)
         found(key="alice/a")
 
 
-def test_rest_routes_and_pages_take_an_owner(people, make):
+def test_rest_routes_and_pages_accept_owner_qualified_names(people, make):
     own, other, events = make("bob", "reports"), make("charlie", "reports"), make("charlie", "events")
     get = partial(
         people.client("bob").get, headers={"authorization": f"Bearer {create_api_token(people.bob, 't')}"}
@@ -134,7 +134,7 @@ def test_rest_routes_and_pages_take_an_owner(people, make):
 
 
 @pytest.mark.parametrize("key", ["reports", "a", "n.a"])
-def test_the_name_of_an_ended_container_stops_no_shared_one(people, make, key):
+def test_stopping_an_ended_container_by_name_spares_a_shared_one(people, make, key):
     make("bob", "reports", "Completed")
     other = make("charlie", "reports")
     with pytest.raises(Refusal, match="not found"):
@@ -144,7 +144,7 @@ def test_the_name_of_an_ended_container_stops_no_shared_one(people, make, key):
     )
 
 
-def test_an_own_volume_is_found_among_many_of_its_name(people):
+def test_own_volume_is_found_among_many_with_the_same_name(people):
     for owner in [*(create_user(f"user{number}").identity for number in range(7)), people.identity("alice")]:
         Volume.objects.create(node=people.node, folder=owner.name, name="data", owner=owner)
     info = partial(ask, people.identity("alice"), "volume/info")
@@ -152,7 +152,7 @@ def test_an_own_volume_is_found_among_many_of_its_name(people):
     assert info(Name="user6/data")["OwnerName"] == info(Name="data", Owner="user6")["OwnerName"] == "user6"
 
 
-def test_each_person_has_their_own_names_of_disk_images(people):
+def test_disk_image_names_are_scoped_per_user(people):
     def disk(name, image):
         execution = {"EngineSpec": {"params": {"image": image}}}
         key = ask(people.identity(name), "vm/start/custom", Execution=execution, Agreed=True)["EnsembleID"]

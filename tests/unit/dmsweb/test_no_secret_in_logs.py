@@ -39,7 +39,7 @@ def routes(patterns: Iterable[URLPattern | URLResolver], before: str = "") -> It
             yield route
 
 
-def test_every_address_that_ends_in_a_secret_is_known() -> None:
+def test_every_url_with_a_secret_is_on_the_redaction_list() -> None:
     found = set()
     for route in [*routes(get_resolver().url_patterns), *routes(routing.websocket_urlpatterns)]:
         names = re.findall(r"<(?:\w+:)?(\w+)>", route)
@@ -68,7 +68,7 @@ def test_every_address_that_ends_in_a_secret_is_known() -> None:
         'sent {"password": "S3cr3t-S3cr3t"}',
     ],
 )
-def test_a_line_is_written_without_its_secret(text: str) -> None:
+def test_secret_is_redacted_from_log_lines(text: str) -> None:
     record = logging.LogRecord("uvicorn.error", logging.INFO, __file__, 1, "%s", (text,), None)
     record.about = text
     try:
@@ -90,18 +90,18 @@ def test_a_line_is_written_without_its_secret(text: str) -> None:
         "http://127.0.0.1:8765/ensembles/a@b answers",
     ],
 )
-def test_what_is_no_secret_stays(text: str) -> None:
+def test_text_without_secrets_is_not_redacted(text: str) -> None:
     assert redact_credentials(text) == text
 
 
-def test_a_long_line_costs_little() -> None:
+def test_very_long_log_line_is_formatted() -> None:
     for text in ("a." * 20_000, "a://b:" * 6_000, "'token':" * 4_000, "cookie:" * 5_000, "&code=" * 6_000):
         record = logging.LogRecord("x", logging.INFO, __file__, 1, text, (), None)
         assert json.loads(JsonLines().format(record))["message"]
 
 
 @ROWS
-def test_a_reset_without_mail_leaves_no_link_anywhere(people, settings, caplog, capfd) -> None:
+def test_password_reset_without_a_mail_server_logs_no_link(people, settings, caplog, capfd) -> None:
     settings.EMAIL_BACKEND = "dmsweb.accounts.mail.SiteMail"
     people.bob.email = "bob@example.org"
     people.bob.save()
@@ -115,7 +115,7 @@ def test_a_reset_without_mail_leaves_no_link_anywhere(people, settings, caplog, 
 
 
 @ROWS
-def test_an_address_that_no_letter_can_confirm_is_not_said_to_get_one(people, settings) -> None:
+def test_page_does_not_claim_to_send_confirmation_without_a_mail_server(people, settings) -> None:
     settings.EMAIL_BACKEND = "dmsweb.accounts.mail.SiteMail"
     client = Client()
     client.post(create_login_link(people.bob))
@@ -125,7 +125,7 @@ def test_an_address_that_no_letter_can_confirm_is_not_said_to_get_one(people, se
     assert b"email sent to" not in page.content
 
 
-def test_an_address_that_cannot_be_read_is_not_quoted(tmp_path: Path) -> None:
+def test_invalid_broker_url_is_not_echoed_in_the_error(tmp_path: Path) -> None:
     with pytest.raises(Refusal) as caught:
         validate_broker_url("redis://:S3cr3t/more@10.0.0.5:6379", lambda text: None)
     assert "S3cr3t" not in str(caught.value.to_problem())

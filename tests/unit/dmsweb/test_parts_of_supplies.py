@@ -31,7 +31,7 @@ def add_disk(people, owner, name, url="https://example.org/disk"):
     return add_disk_image(owner=people.identity(owner), name=name, url=url, checksum=CHECKSUM, bundle="")
 
 
-def test_one_person_does_not_take_all_names_of_disk_images(people, size):
+def test_one_user_cannot_exhaust_the_disk_image_count(people, size):
     size("vm_images_max_count", 4)
     add_disk(people, "bob", "one")
     add_disk(people, "bob", "two")
@@ -40,7 +40,7 @@ def test_one_person_does_not_take_all_names_of_disk_images(people, size):
     assert add_disk(people, "charlie", "one")
 
 
-def test_one_person_does_not_take_all_room_for_disk_images(people, size, server):  # noqa: F811
+def test_one_user_cannot_exhaust_disk_image_space(people, size, server):  # noqa: F811
     size("vm_images_max_bytes", 3 * len(CONTENT))
     VmImage.objects.filter(pk=add_disk(people, "bob", "first").pk).update(size_bytes=len(CONTENT))
     rows = [add_disk(people, name, "second", server.url) for name in ("bob", "charlie")]
@@ -51,7 +51,7 @@ def test_one_person_does_not_take_all_room_for_disk_images(people, size, server)
     assert "DMS_VM_IMAGES_MAX_BYTES" in rows[0].progress
 
 
-def test_only_images_in_use_count_for_the_part_of_their_owner(people, size):
+def test_only_images_in_use_count_against_the_share_of_their_owner(people, size):
     size("images_max_bytes", 100)
     bob, charlie = people.identity("bob"), people.identity("charlie")
     held = {"node": people.node, "owner": bob, "brought": True, "state": "here", "counted_bytes": 40}
@@ -71,7 +71,7 @@ def test_one_person_does_not_fill_the_queue(people, size):
     require_queue_capacity(people.node, people.identity("charlie"))
 
 
-def test_slow_repositories_of_one_person_leave_a_fetch_for_another(people, size, monkeypatch):
+def test_one_user_cannot_take_all_git_fetch_slots(people, size, monkeypatch):
     size("files_answer_s", 0.01)
     bob, charlie = people.identity("bob"), people.identity("charlie")
     begun, go_on = threading.Semaphore(0), threading.Event()

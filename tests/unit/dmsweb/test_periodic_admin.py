@@ -25,7 +25,7 @@ def ran(task: str, queue: str, outcome: object = None) -> None:
     periodic.record_periodic_run(SimpleNamespace(name=f"workers.tasks.{task}", request=request), outcome)
 
 
-def test_a_run_is_written_from_time_to_time_and_a_new_outcome_at_once(django_assert_num_queries) -> None:
+def test_task_runs_are_recorded_periodically_and_changed_outcomes_at_once(django_assert_num_queries) -> None:
     ran("monitor.nodes", "monitor")
     with django_assert_num_queries(0):
         ran("monitor.nodes", "monitor")
@@ -36,7 +36,7 @@ def test_a_run_is_written_from_time_to_time_and_a_new_outcome_at_once(django_ass
     assert PeriodicTask.objects.get().error == ""
 
 
-def test_runs_that_end_during_a_write_share_the_next_one(django_assert_num_queries) -> None:
+def test_runs_that_end_during_a_write_are_batched_into_the_next(django_assert_num_queries) -> None:
     def others_end_first(execute, *statement):
         ran("monitor.news", "monitor")
         ran("monitor.grants", "monitor", OSError("no room"))
@@ -50,7 +50,7 @@ def test_runs_that_end_during_a_write_share_the_next_one(django_assert_num_queri
     assert errors == {"nodes": "", "news": "", "grants": "OSError: no room"}
 
 
-def test_the_page_shows_a_failed_run_and_that_no_beat_lives(people) -> None:
+def test_page_shows_a_failed_run_and_a_missing_beat_process(people) -> None:
     ran("monitor.retention", "monitor", OSError("<b>full</b>"))
     client = people.client("alice")
     listed = client.get(reverse("admin:node_periodictask_changelist")).text

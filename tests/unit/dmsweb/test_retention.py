@@ -67,7 +67,7 @@ def test_every_table_has_a_rule(model: str) -> None:
         assert len(rule.why) > 10
 
 
-def test_no_rule_speaks_of_a_table_that_is_not_there() -> None:
+def test_retention_rules_name_only_existing_tables() -> None:
     known = {model._meta.label for model in all_models()}
     assert {rule.model for rule in iter_retention_rules()} <= known
     for rule in iter_retention_rules():
@@ -83,7 +83,7 @@ def test_no_rule_speaks_of_a_table_that_is_not_there() -> None:
             assert of(rule.parent)
 
 
-def test_the_docs_tell_every_rule() -> None:
+def test_docs_describe_every_retention_rule() -> None:
     text = DOCS.read_text()
     missing = [
         rule.model
@@ -93,7 +93,7 @@ def test_the_docs_tell_every_rule() -> None:
     assert not missing
 
 
-def test_one_that_fails_stops_no_other(
+def test_failing_retention_rule_does_not_stop_the_others(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def broken(now: datetime) -> int:
@@ -107,7 +107,7 @@ def test_one_that_fails_stops_no_other(
     assert "the disk is full" in caplog.text
 
 
-def test_of_each_parent_the_newest_stay(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_max_count_rule_keeps_the_newest_rows_per_parent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "DELETE_AT_ONCE", 3)
     one, two = world.make_node(), world.make_node()
     for count, node in ((12, one), (4, two)):
@@ -122,7 +122,7 @@ def test_of_each_parent_the_newest_stay(monkeypatch: pytest.MonkeyPatch) -> None
     assert MaxCountRule(model="node.NodeEvent", why="", most=2).sweep(START) == 0
 
 
-def test_what_has_ended_long_ago_is_deleted_and_its_tombstone_stays(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_ended_deployment_is_deleted_and_its_tombstone_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     node, owner = world.make_node(), world.make_owner()
     old, young, running = (
         world.submit(node, owner, world.ensemble({"one": world.allocation()})) for _ in range(3)

@@ -42,11 +42,11 @@ def _told(home: Path, **settings: str) -> str:
         ),
     ],
 )
-def test_https_is_asked_for_of_this_host_alone_unless_the_operator_says_more(
+def test_hsts_covers_only_this_host_unless_configured_otherwise(
     settings: dict[str, str], header: str, tmp_path: Path
 ) -> None:
     assert _told(tmp_path, DMS_PUBLIC_URL="https://dms.example.org", **settings) == header
 
 
-def test_a_site_without_a_public_https_address_asks_for_none(tmp_path: Path) -> None:
+def test_site_without_a_public_https_url_sends_no_hsts_header(tmp_path: Path) -> None:
     assert _told(tmp_path) == "None"

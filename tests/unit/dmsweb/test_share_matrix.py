@@ -217,13 +217,13 @@ def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> Things:
     return Things(people)
 
 
-def test_each_relation_reaches_the_behaviors_that_their_lines_say(things: Things) -> None:
+def test_each_relation_can_invoke_exactly_the_behaviors_in_the_share_matrix(things: Things) -> None:
     assert against_the_lines(things, behavior_probes(things)) == {}, "say in SHARED who may"
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("shard", range(SHARDS))
-def test_each_relation_reaches_the_routes_that_their_lines_say(things: Things, shard: int) -> None:
+def test_each_relation_can_open_exactly_the_routes_in_the_share_matrix(things: Things, shard: int) -> None:
     probes = dict(sorted(route_probes(things).items())[shard::SHARDS])
     assert against_the_lines(things, probes) == {}, "say in SHARED who may"
 
@@ -255,7 +255,7 @@ def against_the_lines(things: Things, every: dict[str, Probe]) -> dict[str, set[
 
 
 @pytest.mark.parametrize("unnamed", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_a_volume_on_another_site_has_the_same_lines(things: Things, unnamed: bool) -> None:
+def test_remote_volume_follows_the_same_share_matrix(things: Things, unnamed: bool) -> None:
     provider = ensure_peer_identity(Sender().did)
     there = Node.known.create(identity=provider, name="there", peer_id="there", site=provider.did)
     Volume.objects.update(node=there, stored_as=append_person_key(NAME, "0" * 16))
@@ -315,11 +315,11 @@ def test_no_share_lets_anybody_delete_a_disk_image_of_its_owner(things: Things, 
 
 
 @pytest.mark.quick
-def test_lines_and_levels_name_only_what_exists() -> None:
+def test_share_matrix_names_only_existing_behaviors_and_routes() -> None:
     assert SHARED.keys() - BEHAVIORS.keys() - ROUTES.keys() == set()
     assert {entry.path for entry in REGISTRY if entry.share} - SHARED.keys() == set()
 
 
-def test_a_new_behavior_joins_no_level() -> None:
+def test_new_behavior_is_in_no_share_level_by_default() -> None:
     below = [f"{path}/new" for path in {entry.path for entry in REGISTRY if entry.share}]
     assert [path for path in ("/dms/node/new", *below) for level in Level if level.covers(path)] == []

@@ -83,7 +83,7 @@ def refused(who: Identity, row: Allocation, what: str, **payload: Any) -> Refusa
     return caught.value
 
 
-async def test_each_door_is_the_orchestrators_alone(people, source, monkeypatch):
+async def test_only_the_orchestrator_may_invoke_allocation_behaviors(people, source, monkeypatch):
     def check():
         monkeypatch.setattr(WORKER_INTERFACES, "logs", Log(1))
         who, row = provided(people)
@@ -103,7 +103,7 @@ async def test_each_door_is_the_orchestrators_alone(people, source, monkeypatch)
     await sync_to_async(check)()
 
 
-async def test_a_part_of_a_log_fits_into_a_message(people, monkeypatch):
+async def test_log_is_split_into_parts_that_fit_a_message(people, monkeypatch):
     def check():
         log = Log(40)
         monkeypatch.setattr(WORKER_INTERFACES, "logs", log)
@@ -123,7 +123,7 @@ async def test_a_part_of_a_log_fits_into_a_message(people, monkeypatch):
     await sync_to_async(check)()
 
 
-async def test_restart_stop_and_usage_are_done_and_noted(people):
+async def test_restart_stop_and_usage_requests_are_executed_and_recorded(people):
     def check():
         who, row = provided(people)
         AllocationSample.objects.create(allocation=row, at=timezone.now(), cpu_percent=5.0, pids=3)
@@ -148,7 +148,7 @@ def socket(path: str) -> Socket:
     return Socket(application, path, [(b"host", b"localhost"), (b"origin", b"http://localhost")])
 
 
-async def test_the_ticket_of_a_site_lets_in_once_and_as_long_as_its_right_holds(people, source, numbers):
+async def test_exec_ticket_of_a_site_works_once_and_only_while_its_right_lasts(people, source, numbers):
     numbers(exec_recheck_s=0.05)
     who, row = await sync_to_async(provided)(people)
     said = await sync_to_async(ask)(who, row, "exec", Command=["sh"])

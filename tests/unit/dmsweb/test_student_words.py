@@ -122,7 +122,7 @@ def student(people: Any, monkeypatch: pytest.MonkeyPatch) -> Client:
     return people.client("bob")
 
 
-def test_a_students_pages_speak_a_students_words(student: Client) -> None:
+def test_student_pages_have_no_jargon_and_one_primary_action(student: Client) -> None:
     pages = dict(walk(student))
     assert {"/deployments/", "/deployments/new/", "/volumes/", "/secrets/", "/nodes/", "/usage/"} <= set(
         pages
@@ -145,7 +145,7 @@ def test_the_list_of_volumes_names_the_deployment_that_mounts_one(student: Clien
     assert "main of notebook" in "".join(FirstSight(student.get("/volumes/").content.decode()).texts)
 
 
-def test_the_page_of_a_machine_names_the_deployments_that_hold_room(student: Client, people: Any) -> None:
+def test_machine_page_names_the_deployments_that_hold_resources(student: Client, people: Any) -> None:
     address = f"/nodes/{people.node.pk}/?tab=work"
     assert "main of notebook" in "".join(FirstSight(student.get(address).content.decode()).texts)
 

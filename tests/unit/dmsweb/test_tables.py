@@ -89,7 +89,7 @@ def describe_both_ways(folder, database_urls):
 
 @pytest.mark.long
 @pytest.mark.parametrize("database", ["sqlite", "postgresql"])
-def test_tables_made_at_once_are_those_of_the_migrations(database: str, tmp_path: Path) -> None:
+def test_tables_created_from_models_match_those_of_the_migrations(database: str, tmp_path: Path) -> None:
     if database == "sqlite":
         found = describe_both_ways(tmp_path, ("", ""))
     else:
@@ -120,7 +120,7 @@ except KeyboardInterrupt:
     assert done.stdout.strip() == "[]", done.stderr
 
 
-def test_a_folder_named_build_is_not_the_marker_of_a_release(tmp_path: Path, monkeypatch) -> None:
+def test_folder_named_build_does_not_change_the_release_id(tmp_path: Path, monkeypatch) -> None:
     plain = schema.compute_release_id()
     monkeypatch.setattr(schema, "ROOT", tmp_path)
     (tmp_path / "build").mkdir()

@@ -37,7 +37,7 @@ def read(people, tmp_path, monkeypatch):
     return answer
 
 
-def test_its_compose_file_counts_with_its_variables_and_the_folders_that_it_builds(read):
+def test_repository_compose_file_is_deployed_with_its_variables_and_build_folders(read):
     compose = "name: shop\nservices: {web: {build: ./web}, db: {image: 'db:${TAG}'}}"
     page = read({"compose.yaml": compose, ".env": "TAG=7", "web/Dockerfile": DOCKERFILE})
     made = parse_ensemble(page.context["source"]).require_ensemble().allocations
@@ -53,6 +53,6 @@ def test_a_dockerfile_alone_becomes_one_service(read):
     assert only.workload.build and only.type == "service"
 
 
-def test_a_repository_with_neither_says_what_is_missing(read):
+def test_repository_without_compose_file_or_dockerfile_is_refused(read):
     page = read({"README": "nothing"})
     assert page.status_code == 422 and "no compose file and no Dockerfile" in page.text

@@ -18,7 +18,7 @@ LISTS = ["/", "/deployments/"]
 
 
 @pytest.mark.parametrize("path", LISTS)
-def test_a_list_needs_no_word_of_the_engine(people, path):
+def test_list_shows_no_internal_jargon_or_ids(people, path):
     for status in ("Committing", "Running", "Completed"):
         instance_row(people.deploy(status=status), people.node, type="task", status="running")
     failed = people.deploy(status="Failed", reason="allocation here.hello ended with code 1")
@@ -43,7 +43,7 @@ def test_an_empty_list_offers_no_deployment_to_a_viewer(people, path):
 
 
 @pytest.mark.parametrize("asked", ["Preparing", "Committing"])
-def test_two_states_with_one_word_are_counted_and_filtered_as_one(people, asked):
+def test_states_with_the_same_label_are_counted_and_filtered_together(people, asked):
     for status in ("Preparing", "Committing", "Running"):
         people.deploy(status=status)
     listing = people.client("bob").get("/deployments/", {"status": asked}).context["listing"]
@@ -51,14 +51,14 @@ def test_two_states_with_one_word_are_counted_and_filtered_as_one(people, asked)
     assert (len(listing.rows), listing.page.paginator.count) == (2, 2)
 
 
-def test_home_counts_what_has_not_ended(people):
+def test_home_counts_only_active_deployments(people):
     for status in ("Running", "Running", "Provisioning", "Completed"):
         people.deploy(status=status)
     people.deploy("charlie", status="Running")
     assert people.client("bob").get("/").context["totals"] == {"Provisioning": 1, "Running": 2}
 
 
-def test_a_row_counts_its_services_only_while_some_do_not_run(people):
+def test_row_shows_a_service_count_only_while_some_services_are_not_running(people):
     deployment = people.deploy(status="Running")
     instance_row(deployment, people.node, "here.web", status="running")
     client = people.client("bob")
@@ -67,19 +67,19 @@ def test_a_row_counts_its_services_only_while_some_do_not_run(people):
     assert "1 of 2 running" in client.get("/deployments/").text
 
 
-def test_the_live_list_still_follows_the_node_after_a_change(people):
+def test_live_list_fragment_keeps_its_node_subscription(people):
     part = people.client("alice").get("/deployments/", headers={"X-Live": "1"}).text
     assert f"node.{people.node.pk}" in part
 
 
 @pytest.mark.parametrize("path", LISTS)
-def test_a_reason_calls_a_service_by_its_own_name(people, path):
+def test_failure_reason_uses_the_plain_service_name(people, path):
     failed = people.deploy(status="Failed", reason="node1.web failed with exit code 3")
     instance_row(failed, people.node, "node1.web", status="failed")
     assert ">web failed with exit code 3<" in people.client("bob").get(path).text
 
 
-def test_an_event_calls_a_service_by_its_own_name_also_if_the_table_lacks_its_deployment(people):
+def test_event_uses_the_plain_service_name_even_if_its_deployment_is_not_listed(people):
     oldest, *_ = [people.deploy(status="Running") for _ in range(SHOWN + 1)]
     instance_row(oldest, people.node, "node1.web", status="running")
     DeploymentEvent.objects.create(deployment=oldest, kind="allocation", text="node1.web started")

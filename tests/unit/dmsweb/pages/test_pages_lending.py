@@ -54,7 +54,7 @@ def test_lending_draws_a_column_for_each_day_with_work(people, guest):
     assert "other sites: 3 core-hours</title>" in page.text
 
 
-def test_the_owner_pauses_stops_and_resumes(people, guest):
+def test_owner_can_pause_lending_stop_a_guest_and_resume(people, guest):
     browser = people.client("alice")
     for _ in range(2):
         page = browser.post("/lending/", {"pause": "1"}, follow=True).content.decode()
@@ -68,7 +68,7 @@ def test_the_owner_pauses_stops_and_resumes(people, guest):
     assert not LendingPause.objects.exists()
 
 
-def test_a_person_accepts_a_site_and_takes_that_back(people):
+def test_user_can_accept_a_site_and_withdraw_the_acceptance(people):
     did = Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello").did
     browser = people.client("bob")
     assert (
@@ -81,7 +81,7 @@ def test_a_person_accepts_a_site_and_takes_that_back(people):
     assert not AcceptedSite.objects.exists()
 
 
-def test_only_the_managers_of_a_team_choose_for_it(people):
+def test_only_team_managers_can_set_the_own_machines_rule_of_a_team(people):
     for path, payload in (
         ("organisation/new", {"Name": "lab"}),
         ("team/new", {"Name": "lab/x"}),
@@ -98,7 +98,7 @@ def test_only_the_managers_of_a_team_choose_for_it(people):
     assert "its secrets stay" in people.client("bob").get("/account/machines/").content.decode()
 
 
-def test_the_rest_resource_takes_and_shows_the_choice(people):
+def test_rest_accepts_and_returns_the_allowed_machines(people):
     asked = {"ensemble": world.ensemble({"one": world.allocation()}), "machines": "own"}
     browser = people.client("bob")
     assert browser.post("/api/v1/deployments/", asked, content_type="application/json").status_code < 300

@@ -36,7 +36,7 @@ def said(people: Any, query: str = "", who: str = "alice") -> str:
     return str(answer.content.decode())
 
 
-def test_what_has_not_arrived_is_listed_over_all_sites_given_up_first(people: Any) -> None:
+def test_undelivered_messages_of_all_sites_are_listed_with_abandoned_ones_first(people: Any) -> None:
     lab, desk = site_known("lab"), site_known("<desk>")
     waits = kept(lab, 1, last_error="connection refused", attempts=3)
     gone = kept(desk, 2, behavior=REVOKE, state="undelivered", ended_at=timezone.now())
@@ -66,7 +66,7 @@ def test_what_has_not_arrived_is_listed_over_all_sites_given_up_first(people: An
     assert "1 not delivered" in people.client("alice").get("/peers/").content.decode()
 
 
-def test_nothing_is_shown_to_whoever_may_not_see_sites_and_an_empty_page_teaches(people: Any) -> None:
+def test_messages_are_hidden_without_permission_and_the_empty_page_is_explained(people: Any) -> None:
     kept(site_known("zanzibar"), 1, last_error="secret words")
     page = said(people, who="bob")
     assert "secret words" not in page and "zanzibar" not in page
@@ -75,7 +75,7 @@ def test_nothing_is_shown_to_whoever_may_not_see_sites_and_an_empty_page_teaches
     assert "Everything has arrived" in said(people)
 
 
-def test_messages_are_sent_again_and_discarded_one_or_a_page_at_a_time(people: Any) -> None:
+def test_messages_can_be_resent_or_discarded_singly_or_by_page(people: Any) -> None:
     lab = site_known("lab")
     rows = [kept(lab, n, state="undelivered", ended_at=timezone.now()) for n in range(3)]
     client = people.client("alice")
@@ -93,7 +93,7 @@ def test_messages_are_sent_again_and_discarded_one_or_a_page_at_a_time(people: A
     assert Outgoing.objects.filter(pk=rows[0].pk).exists()
 
 
-def test_pages_hold_fifty_and_ask_no_more_for_more(people: Any) -> None:
+def test_message_list_is_paginated_with_a_constant_query_count(people: Any) -> None:
     sites = [site_known(f"lab{n}") for n in range(4)]
     kept(sites[0], 0)
     said(people)

@@ -31,7 +31,7 @@ def row(page: str, peer: Peer) -> str:
     return page.split(f'id="peer-{peer.pk}"')[1].split("</tr>")[0]
 
 
-def test_the_table_says_what_the_host_sees_of_each(people):
+def test_table_shows_the_connection_state_of_each_site(people):
     peers = sites_make(14)
     with host_sees(seen_of(peers)):
         page = said(people.client("alice").get("/peers/"))
@@ -47,7 +47,7 @@ def test_the_table_says_what_the_host_sees_of_each(people):
     assert "connected through lab000" in row(page, peers[12])
 
 
-def test_who_has_told_of_a_member_is_named_where_it_is_known(people):
+def test_table_names_the_site_that_reported_a_member_if_known(people):
     peers = sites_make(2)
     first, second = (decode_did_key(peer.did).peer_id() for peer in peers)
     stranger = PrivateKey.generate().public.peer_id()
@@ -63,7 +63,7 @@ def test_who_has_told_of_a_member_is_named_where_it_is_known(people):
 @pytest.mark.parametrize(
     ("state", "found"), [("alive", 14), ("suspected", 2), ("gone", 2), ("left", 1), ("blocked", 1)]
 )
-def test_the_table_is_filtered_by_what_members_hold(people, state, found):
+def test_table_is_filtered_by_membership_state(people, state, found):
     peers = sites_make(20)
     Peer.objects.filter(pk=peers[9].pk).update(blocked_at=peers[9].last_seen_at)
     with host_sees(seen_of(peers)):
@@ -72,7 +72,7 @@ def test_the_table_is_filtered_by_what_members_hold(people, state, found):
         assert "Nothing matches" in said(client.get("/peers/?state=reachable"))
 
 
-def test_without_a_host_the_rows_speak_and_the_page_says_why(people, monkeypatch):
+def test_without_a_libp2p_host_the_table_uses_stored_state_and_explains_why(people, monkeypatch):
     peers = sites_make(2)
     Peer.objects.filter(pk=peers[1].pk).update(last_error="no way", last_error_at=peers[0].last_seen_at)
     monkeypatch.setenv("DMS_P2P", "off")
@@ -124,7 +124,7 @@ def card(page: str) -> str:
     return page.split('id="network"')[1].split("</section>")[0]
 
 
-def test_other_sites_sums_up_the_network(people):
+def test_other_sites_page_summarizes_the_network(people):
     peers = sites_make(20)
     stranger = peers[19]
     host = seen_of(peers)
@@ -150,7 +150,7 @@ def test_other_sites_sums_up_the_network(people):
         assert text in page, text
 
 
-def test_who_is_banned_is_told_where_nobody_else_is_known(people):
+def test_banned_peer_is_shown_even_if_no_site_is_known(people):
     (flooder,) = sites_make(11)[10:]
     host = seen_of([*Peer.objects.order_by("pk")])
     host.answers |= {"members": {}, "peers": {}}
@@ -161,13 +161,13 @@ def test_who_is_banned_is_told_where_nobody_else_is_known(people):
     assert "its score is -2890" in page
 
 
-def test_machines_of_a_site_that_knows_nobody_says_how_to_join(people, monkeypatch):
+def test_machines_page_explains_how_to_join_when_no_site_is_known(people, monkeypatch):
     monkeypatch.setenv("DMS_P2P", "off")
     assert "one site invites and the other joins" in said(people.client("alice").get("/nodes/"))
     assert "this site uses only HTTPS" in said(people.client("alice").get("/peers/"))
 
 
-def test_what_is_drawn_are_the_sites_and_the_links_that_were_measured(people):
+def test_topology_data_has_the_sites_and_measured_links(people):
     peers = sites_make(14)
     Peer.objects.filter(pk=peers[8].pk).update(rtt_ms=None)
     client = people.client("alice")
@@ -188,7 +188,7 @@ def test_what_is_drawn_are_the_sites_and_the_links_that_were_measured(people):
         assert text in page, text
 
 
-def test_where_nobody_is_known_the_drawing_says_so_and_is_ready_for_the_first_site(people):
+def test_empty_topology_shows_a_notice_and_still_loads_the_drawing(people):
     page = said(people.client("alice").get("/peers/topology/"))
     assert "No other sites yet" in page.split('id="topology-states"')[1].split("</section>")[0]
     assert 'id="topology"' in page and "dms/topology.js" in page

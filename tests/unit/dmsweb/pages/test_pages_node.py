@@ -73,7 +73,7 @@ def test_the_node_page_shows_ledger_ports_and_events(people):
     assert "20000" not in stranger
 
 
-def test_a_page_before_the_first_measurement_teaches(people):
+def test_node_page_without_an_offer_explains_onboarding(people):
     people.node.hardware, people.node.last_seen_at = {}, None
     people.node.save()
     Onboarding.objects.all().delete()
@@ -83,7 +83,7 @@ def test_a_page_before_the_first_measurement_teaches(people):
     assert people.client("alice").get(f"/nodes/{people.node.pk}/onboard/").status_code == 200
 
 
-def test_states_of_a_node(people):
+def test_node_state_follows_heartbeat_and_onboarding(people):
     now = timezone.now()
     people.node.last_seen_at = now
     assert compute_node_state(people.node, now) == "ready"
@@ -94,7 +94,7 @@ def test_states_of_a_node(people):
     assert compute_node_state(people.node, now) == "not onboarded"
 
 
-def test_samples_are_series_in_percent(people):
+def test_samples_are_returned_as_percent_series(people):
     now = timezone.now()
     UsageSample.objects.bulk_create(
         UsageSample(
@@ -116,7 +116,7 @@ def test_samples_are_series_in_percent(people):
     assert [line["name"] for line in few["series"]] == ["CPU"]
 
 
-def test_long_series_are_thinned(people):
+def test_long_series_are_downsampled(people):
     now = timezone.now()
     UsageSample.objects.bulk_create(
         UsageSample(
@@ -132,7 +132,7 @@ def test_long_series_are_thinned(people):
     assert 250 <= len(answer["at"]) <= 360
 
 
-def test_onboarding_goes_through_the_door(people, machine):
+def test_onboarding_form_stores_the_offer_and_is_audited(people, machine):
     path = f"/nodes/{people.node.pk}/onboard/"
     answer = people.client("alice").post(path, {"cpu": "1.5", "ram": "4", "disk": "20"})
     assert answer.status_code == 302, answer.context["form"].errors
@@ -143,7 +143,7 @@ def test_onboarding_goes_through_the_door(people, machine):
     ).exists()
 
 
-def test_the_command_that_is_shown_names_a_further_machine_and_asks_for_what_is_possible(people, machine):
+def test_shown_onboard_command_names_a_worker_node_and_valid_amounts(people, machine):
     hardware = {"cpu": {"cores": 4}, "ram": {"size": 25_268_301_824}, "disk": {"size": 100 * GIB}}
     further = make_node("further")
     Node.objects.filter(pk=further.pk).update(hardware=hardware)
@@ -155,7 +155,7 @@ def test_the_command_that_is_shown_names_a_further_machine_and_asks_for_what_is_
     assert "--node" not in page
 
 
-def test_every_error_stands_at_its_field(people, machine):
+def test_onboarding_form_shows_each_error_at_its_field(people, machine):
     path = f"/nodes/{people.node.pk}/onboard/"
     answer = people.client("alice").post(path, {"cpu": "99", "ram": "900", "disk": "5000"})
     assert answer.status_code == 422
@@ -181,7 +181,7 @@ def test_offboarding_is_refused_with_the_reason_while_work_holds_resources(peopl
     assert not Onboarding.objects.exists()
 
 
-def test_what_else_runs_is_shown_to_administrators_and_counted_for_everybody(people):
+def test_foreign_containers_are_listed_for_admins_and_only_counted_for_others(people):
     row = ForeignContainer(
         container_id="c" * 64, name="their-database", state="running", ram_used_bytes=1 << 30
     )
@@ -203,7 +203,7 @@ def test_what_else_runs_is_shown_to_administrators_and_counted_for_everybody(peo
     assert people.client("bob").get(f"/api/v1/nodes/{people.node.pk}/foreign/").json()["total"] == 0
 
 
-def test_the_list_says_since_when_a_machine_is_away_and_which_is_the_host(people):
+def test_node_list_shows_offline_duration_and_marks_the_host(people):
     further = make_node("further")
     for seen, left, word in (
         (timedelta(seconds=NUMBERS.node_lost_after_s + 1), None, "Not answering"),
@@ -222,7 +222,7 @@ def test_the_list_says_since_when_a_machine_is_away_and_which_is_the_host(people
 
 
 @pytest.mark.sqlite  # what is missing is another database
-def test_the_command_for_a_machine_is_shown_once_or_what_is_missing(people, monkeypatch):
+def test_join_command_is_shown_once_or_the_missing_requirement_is_named(people, monkeypatch):
     alice = people.client("alice")
     refused = alice.post("/nodes/invite/", {"node": "two"})
     assert refused.status_code == 409

@@ -69,7 +69,7 @@ def test_the_table_is_filtered_and_paged(people):
         assert wanted
 
 
-def test_the_table_asks_as_many_queries_for_hundreds_as_for_ten(people):
+def test_site_table_query_count_is_constant(people):
     client = people.client("alice")
 
     def asked() -> int:
@@ -85,7 +85,7 @@ def test_the_table_asks_as_many_queries_for_hundreds_as_for_ten(people):
     assert asked() <= few + 1  # how many there are is counted once there is more than a page
 
 
-def test_the_page_of_a_site_tells_its_history_and_what_waits(people):
+def test_site_page_shows_history_and_pending_messages(people):
     other = Other(name="<b>lab</b>")
     peer = upsert_peer(other.record(tls="a" * 64), Peer.Via.JOINED)
     now = timezone.now()

@@ -28,7 +28,7 @@ def said(answer) -> str:
     return str(answer.content.decode())
 
 
-def test_the_empty_page_teaches_who_may_see_it_and_tells_others(people):
+def test_empty_sites_page_offers_inviting_only_with_permission(people):
     page = said(people.client("alice").get("/peers/"))
     assert "No other sites yet" in page and "Invite a site" in page
     assert 'href="/peers/"' in page
@@ -39,7 +39,7 @@ def test_the_empty_page_teaches_who_may_see_it_and_tells_others(people):
     assert Client().get("/peers/").status_code == 302
 
 
-def test_an_invitation_is_made_shown_once_and_taken_back(people):
+def test_invitation_is_created_shown_once_and_revoked(people):
     client = people.client("alice")
     page = said(client.post("/peers/invite/", {"note": "lab", "days": "2", "can": ["/dms/node/resources"]}))
     row = Invitation.objects.get()
@@ -57,7 +57,7 @@ def test_an_invitation_is_made_shown_once_and_taken_back(people):
     assert client.post("/peers/invite/", {"days": "4000"}).status_code == 400
 
 
-def test_a_link_that_is_none_is_refused_on_the_page(people):
+def test_invalid_invitation_link_is_refused_on_the_page(people):
     answer = people.client("alice").post("/peers/join/", {"link": "http://127.0.0.1:1/join/#x"})
     assert answer.status_code == 400
     assert 'role="alert"' in said(answer)
@@ -65,14 +65,14 @@ def test_a_link_that_is_none_is_refused_on_the_page(people):
     assert people.client("alice").get("/peers/join/").status_code == 302
 
 
-def test_the_page_of_a_link_is_open_and_holds_no_secret(people):
+def test_join_landing_page_is_public_and_not_cached(people):
     answer = Client().get("/join/")
     assert answer.status_code == 200
     assert "./dms machines join" in said(answer)
     assert answer["Cache-Control"].count("no-store") == 1
 
 
-def test_a_known_site_is_shown_and_ended(people):
+def test_known_site_is_shown_and_can_be_removed(people):
     other = Other(name="<b>lab</b>")
     upsert_peer(other.record(), Peer.Via.JOINED)
     Peer.objects.update(clock_offset_ms=15_000, last_error="no connection", last_error_at="2026-01-01T00:00Z")
@@ -87,7 +87,7 @@ def test_a_known_site_is_shown_and_ended(people):
     assert not Peer.objects.exists()
 
 
-def test_jobs_say_who_runs_what_under_which_token_and_stop_it(people):
+def test_jobs_page_shows_owner_and_token_and_can_stop_a_job(people):
     deployment = people.deploy("bob")
     deployment_advance(deployment.pk)
     assert Allocation.objects.filter(deployment=deployment).exists()
@@ -103,5 +103,5 @@ def test_jobs_say_who_runs_what_under_which_token_and_stop_it(people):
     assert Deployment.objects.get().stopping
 
 
-def test_jobs_teach_when_nothing_runs(people):
+def test_empty_jobs_page_shows_an_explanation(people):
     assert "Nothing runs here" in said(people.client("bob").get("/jobs/"))

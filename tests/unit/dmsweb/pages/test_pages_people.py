@@ -13,7 +13,7 @@ from dmsweb.accounts.services import list_accounts
 pytestmark = pytest.mark.slow
 
 
-def test_the_page_is_for_who_may_see_accounts(people):
+def test_people_page_requires_the_user_list_capability(people):
     refused = people.client("bob").get("/people/")
     assert refused.status_code == 403
     assert b"/dms/user/list" in refused.content
@@ -25,7 +25,7 @@ def test_the_page_is_for_who_may_see_accounts(people):
     assert b"style=" not in page.content
 
 
-def test_limits_are_said_in_words(people):
+def test_quota_limits_are_shown_as_text(people):
     set_quota(None, {"gpus": 1, "deployments": 3})
     set_quota(people.identity("bob"), {"cpu_centicores": 400, "gpus": -1})
     bob = next(row for row in list_accounts() if row["name"] == "bob")
@@ -43,7 +43,7 @@ def test_an_account_names_its_teams_or_else_its_organisation(people):
     assert (teams["alice"], teams["bob"], teams["charlie"]) == (["lab"], ["lab/vision"], [])
 
 
-def test_a_form_gives_a_role_and_says_why_not(people):
+def test_form_assigns_roles_and_explains_refusals(people):
     client = people.client("alice")
     client.post("/people/do/", {"do": "/dms/user/role", "name": "bob", "role": "viewer"})
     assert get_role_name(people.identity("bob")) == "viewer"
@@ -57,7 +57,7 @@ def test_a_form_gives_a_role_and_says_why_not(people):
     assert b"/dms/b" in client.get("/people/").content
 
 
-def test_who_may_look_only_is_offered_nothing(people):
+def test_read_only_viewer_is_offered_no_account_actions(people):
     save_role("reader", ["/dms/user/list", "/dms/role/list"])
     assign_role(people.bob, "reader")
     client = people.client("bob")
@@ -77,7 +77,7 @@ def test_onboarding_without_the_capability_names_it(people):
     assert b"/dms/node/onboarding/onboard" in answer.content
 
 
-def test_who_may_not_see_roles_still_has_the_page_and_the_link(people):
+def test_page_and_invitation_link_work_without_permission_to_see_roles(people):
     save_role("staff", ["/dms/user"])
     assign_role(people.bob, "staff")
     client = people.client("bob")
@@ -90,7 +90,7 @@ def test_who_may_not_see_roles_still_has_the_page_and_the_link(people):
     assert b"/invited/" in made.content
 
 
-def test_who_may_only_invite_is_shown_the_link(people):
+def test_user_who_may_only_invite_sees_the_link_but_no_accounts(people):
     save_role("greeter", ["/dms/user/invite"])
     assign_role(people.bob, "greeter")
     made = people.client("bob").post("/people/do/", {"do": "/dms/user/invite", "role": "greeter"})

@@ -31,7 +31,7 @@ def priced(people, monkeypatch: pytest.MonkeyPatch) -> None:
     Node.objects.update(price=LAB)
 
 
-def test_bid_and_plan_name_the_same_sum_and_pages_none_for_own_machines(people):
+def test_bid_and_plan_show_the_same_price_and_pages_show_none_for_own_machines(people):
     bob = people.identity("bob")
     plan = invoke(
         identity=bob, path="/dms/node/deployment/plan", payload={"Ensemble": TREE}, source="rest"
@@ -52,7 +52,7 @@ def test_bid_and_plan_name_the_same_sum_and_pages_none_for_own_machines(people):
     assert "No charge" in browser.post("/deployments/new/summary/", form).content.decode()
 
 
-def test_the_form_asks_above_the_limit(people):
+def test_form_asks_for_confirmation_above_the_price_limit(people):
     browser, form = people.client("bob"), {"source": json.dumps(TREE)}
     browser.post("/account/price/", {"limit": "0.03 eur"})
     assert 'value="0.03 EUR"' in browser.get("/account/quota/").content.decode()
@@ -70,7 +70,7 @@ def test_the_form_asks_above_the_limit(people):
 
 
 @pytest.mark.parametrize(("price", "said"), [(LAB, f"it costs {SUM}"), ({}, f"it cost {SUM} the last time")])
-def test_whoever_starts_it_again_is_asked_too(people, price, said):
+def test_restart_asks_for_confirmation_above_the_price_limit(people, price, said):
     people.node.refresh_from_db()
     deployment = submit(people.node, people.identity("bob"), TREE)
     deployment_advance(deployment.pk)
@@ -88,7 +88,7 @@ def test_whoever_starts_it_again_is_asked_too(people, price, said):
     assert Deployment.objects.get().status == "Provisioning"
 
 
-def test_whoever_waits_in_the_queue_is_asked_too(people):
+def test_queued_deployment_also_asks_for_price_confirmation(people):
     people.client("bob").post("/account/price/", {"limit": "5 EUR"})
     full = {"cpu": {"cores": 2}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
     submit(people.node, people.identity("bob"), ensemble({"full": allocation("service", resources=full)}))
@@ -111,7 +111,7 @@ VM = {"EngineSpec": {"type": "vm", "params": {"image": "/k/disk.raw"}}}
         ("/dms/node/vm/start/custom", {"Execution": VM}),
     ],
 )
-def test_programs_agree_above_the_limit(people, path, payload):
+def test_api_clients_must_agree_to_a_price_above_the_limit(people, path, payload):
     Node.objects.update(executors=people.node.executors | {"vm": {"available": True}})
     bob = {"identity": people.identity("bob"), "path": path, "source": "rest"}
     assert invoke(**bob, payload=payload).wire()["EnsembleID"]

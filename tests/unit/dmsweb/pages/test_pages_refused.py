@@ -18,7 +18,7 @@ urlpatterns = [path("refuses/", refuses), *site]
 pytestmark = pytest.mark.urls(__name__)
 
 
-def test_a_page_says_what_was_refused(people):
+def test_uncaught_refusal_renders_a_page_with_its_message_and_status(people):
     answer = people.client("bob").get("/refuses/")
     assert answer.status_code == 403
     assert b"bob may not invoke /dms/x" in answer.content
@@ -26,14 +26,14 @@ def test_a_page_says_what_was_refused(people):
     assert b"<nav" in answer.content
 
 
-def test_a_part_of_a_live_page_has_no_frame(people):
+def test_refusal_in_a_live_fragment_has_no_page_frame(people):
     answer = people.client("bob").get("/refuses/", headers={"X-Live": "1"})
     assert answer.status_code == 403
     assert b"bob may not invoke /dms/x" in answer.content
     assert b"<html" not in answer.content
 
 
-def test_who_reads_json_gets_the_problem(people):
+def test_json_client_gets_a_problem_document(people):
     answer = people.client("bob").get("/refuses/", headers={"Accept": "application/json"})
     assert answer.status_code == 403
     assert answer["Content-Type"] == "application/problem+json"

@@ -54,7 +54,7 @@ def words(people: Any, request: BidRequest) -> str:
     return " ".join(unescape(re.sub(r"<[^>]*>", " ", row[0])).split())
 
 
-def test_it_says_what_was_answered_and_what_became_of_it(people: Any, lab: Peer) -> None:
+def test_page_shows_the_response_and_outcome_of_each_bid_request(people: Any, lab: Peer) -> None:
     offered, refused = ask(lab, "ab" * 32), ask(lab, "cd" * 32, cores=9_000)
     said = words(people, offered)
     for text in ("lab", "1 node, round 1", f"{people.node} : 0.50 EUR an hour", "Offered"):
@@ -72,7 +72,7 @@ def test_it_says_what_was_answered_and_what_became_of_it(people: Any, lab: Peer)
     assert words(people, offered).endswith("Chosen their-web")
 
 
-def test_it_is_for_operators_and_teaches_them_while_it_is_empty(people: Any) -> None:
+def test_page_is_for_operators_and_explains_its_empty_state(people: Any) -> None:
     client = people.client("alice")
     assert f'href="{PAGE}"' in client.get("/jobs/").content.decode()
     assert "No bid requests yet" in client.get(PAGE).content.decode()
@@ -80,7 +80,7 @@ def test_it_is_for_operators_and_teaches_them_while_it_is_empty(people: Any) -> 
     assert people.client("bob").get(PAGE).status_code == 403
 
 
-def test_many_requests_have_pages_and_cost_no_more_queries(people: Any, lab: Peer) -> None:
+def test_bid_requests_are_paginated_with_a_constant_query_count(people: Any, lab: Peer) -> None:
     client = people.client("alice")
     ask(lab, "ab" * 32)
     client.get(PAGE)
@@ -94,7 +94,7 @@ def test_many_requests_have_pages_and_cost_no_more_queries(people: Any, lab: Pee
     assert len(many) <= len(few)
 
 
-def test_of_many_answers_the_first_are_shown(people: Any, lab: Peer) -> None:
+def test_only_the_first_of_many_node_responses_are_shown(people: Any, lab: Peer) -> None:
     request = ask(lab, "ab" * 32)
     bid = Bid.objects.get(request=request)
     for number in range(9):
@@ -104,7 +104,7 @@ def test_of_many_answers_the_first_are_shown(people: Any, lab: Peer) -> None:
     assert "10 nodes" in said and "for n1:" in said and "for n2:" not in said and "and 7 more" in said
 
 
-def test_a_request_that_is_answered_is_told_to_open_pages(
+def test_answered_bid_request_updates_open_pages(
     people: Any, lab: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told: list[str] = []
@@ -128,5 +128,5 @@ def test_a_request_that_is_answered_is_told_to_open_pages(
         ({"lost": 3, "won": 1}, "won"),
     ],
 )
-def test_the_best_that_became_of_its_bids_is_its_outcome(counts: dict[str, Any], end: str) -> None:
+def test_request_outcome_is_the_best_outcome_of_its_bids(counts: dict[str, Any], end: str) -> None:
     assert derive_bid_outcome(counts, timezone.now()) == end

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 TASK = world.ensemble({"hello": world.allocation()}, metadata={"name": "<b>nightly"})
 
 
-def test_the_form_makes_a_schedule_and_opens_it_again_to_replace_it(people):
+def test_form_creates_a_schedule_and_reopens_it_for_replacement(people):
     client, text = people.client("bob"), json.dumps(TASK | {"schedule": "@daily"})
     made = client.post("/deployments/new/", {"source": text}, follow=True)
     row = Schedule.objects.get()
@@ -47,7 +47,7 @@ def test_the_list_has_one_line_for_each_schedule_at_a_constant_number_of_queries
     assert counts[1] == counts[2]
 
 
-def test_the_page_of_a_service_leads_to_its_hours(people):
+def test_service_page_links_to_its_running_hours(people):
     client = people.client("bob")
     service = world.ensemble({"web": world.allocation("service")}, hours="mon-fri 08:00-18:00")
     page = client.post("/deployments/new/", {"source": json.dumps(service)}, follow=True)

@@ -55,7 +55,7 @@ def section(page: str, key: str) -> str:
     return " ".join(unescape(re.sub(r"<[^>]*>", " ", found[0])).split())
 
 
-def test_the_newest_round_says_who_bid_what_it_costs_and_why(spread: Spread) -> None:
+def test_latest_bidding_round_shows_bidders_costs_and_reasons(spread: Spread) -> None:
     words = section(page_of(spread), "bids")
     for text in (
         "round 2", "round 1", "rack-7 lab", "0.85", "rtt 0.25", "balance 0.10", "the least cost of 2 bids", "Chosen",
@@ -70,7 +70,7 @@ def test_the_newest_round_says_who_bid_what_it_costs_and_why(spread: Spread) -> 
     assert "the least cost of 2 bids" in section(page_of(spread, "?round=nonsense"), "bids")
 
 
-def test_what_another_site_has_is_shown_with_its_trouble(spread: Spread) -> None:
+def test_remote_part_is_shown_with_its_errors(spread: Spread) -> None:
     words = section(page_of(spread), "parts")
     for text in ("lab", "round 2", "back", "In use", "no route to it", "3 tries without an answer"):
         assert text in words
@@ -80,7 +80,7 @@ def test_what_another_site_has_is_shown_with_its_trouble(spread: Spread) -> None
     assert "Not answering" in section(page, "ensemble")
 
 
-def test_the_ensemble_is_drawn_and_told_in_tables(spread: Spread) -> None:
+def test_ensemble_is_shown_as_a_graph_and_as_tables(spread: Spread) -> None:
     page = page_of(spread)
     words = section(page, "ensemble")
     assert "2 nodes, 1 edge" in words
@@ -91,14 +91,14 @@ def test_the_ensemble_is_drawn_and_told_in_tables(spread: Spread) -> None:
     assert "style=" not in page
 
 
-def test_nodes_of_other_sites_have_no_page_here(spread: Spread) -> None:
+def test_nodes_of_other_sites_are_not_linked(spread: Spread) -> None:
     for page in (page_of(spread), page_of(spread, tab="")):
         assert f"/nodes/{spread.node.pk}/" not in page
         assert f"/nodes/{spread.people.node.pk}/" in page
     assert "stops 2 services on 2 machines of 1 other site" in page.lower()
 
 
-def test_the_page_asks_no_more_for_more_sites(spread: Spread) -> None:
+def test_query_count_does_not_grow_with_the_number_of_sites(spread: Spread) -> None:
     page_of(spread)
     with CaptureQueriesContext(connection) as few:
         page_of(spread)
@@ -111,7 +111,7 @@ def test_the_page_asks_no_more_for_more_sites(spread: Spread) -> None:
     assert len(many) <= len(few)
 
 
-def test_the_providers_page_lists_what_runs_here(spread: Spread) -> None:
+def test_provider_page_lists_only_local_allocations(spread: Spread) -> None:
     page = spread.people.client("alice").get("/jobs/").content.decode()
     assert "web (" in page
     assert "db (" not in page
@@ -135,7 +135,7 @@ def job(spread: Spread) -> Deployment:
     return Deployment.objects.get(pk=spread.deployment.pk)
 
 
-def test_a_job_says_whose_it_is_and_what_was_committed(spread: Spread, job: Deployment) -> None:
+def test_job_page_shows_its_origin_site_and_committed_resources(spread: Spread, job: Deployment) -> None:
     page = page_of(spread, name="alice")
     words = section(page, "job")
     for text in (
@@ -151,7 +151,7 @@ def test_a_job_says_whose_it_is_and_what_was_committed(spread: Spread, job: Depl
     assert "job of lab" in spread.people.client("alice").get("/jobs/").content.decode()
 
 
-def test_a_job_is_not_deployed_again_by_its_provider(spread: Spread) -> None:
+def test_provider_cannot_redeploy_a_job_of_another_site(spread: Spread) -> None:
     again = f"/deployments/new/?again={spread.deployment.pk}"
     client = spread.people.client("alice")
     assert again in page_of(spread, name="alice")
@@ -162,9 +162,7 @@ def test_a_job_is_not_deployed_again_by_its_provider(spread: Spread) -> None:
     assert client.get(again).status_code == 404
 
 
-def test_the_right_of_another_site_rests_on_what_it_was_given_for_jobs(
-    spread: Spread, job: Deployment
-) -> None:
+def test_job_list_shows_the_token_that_authorizes_another_site(spread: Spread, job: Deployment) -> None:
     owner = ensure_peer_identity(spread.peer.did)
     job.allocations.update(owner=owner)
     node = spread.people.node.identity
@@ -174,7 +172,7 @@ def test_the_right_of_another_site_rests_on_what_it_was_given_for_jobs(
     assert listed.allowed and listed.by.startswith("token ")
 
 
-def test_a_job_that_a_chain_let_in_names_who_began_the_chain(spread: Spread, job: Deployment) -> None:
+def test_job_authorized_by_a_token_chain_names_the_root_issuer(spread: Spread, job: Deployment) -> None:
     owner = ensure_peer_identity(spread.peer.did)
     key = PrivateKey.generate()
     organisation = ensure_peer_identity(encode_did_key(key.public), lambda _: "the institute")
@@ -190,7 +188,7 @@ def test_a_job_that_a_chain_let_in_names_who_began_the_chain(spread: Spread, job
     assert list_running_jobs(spread.people.identity("alice"))[0].by == "no valid token"
 
 
-def test_two_sites_of_one_name_are_told_apart_on_every_page(spread: Spread) -> None:
+def test_sites_with_the_same_name_get_a_did_suffix_on_every_page(spread: Spread) -> None:
     other = site_known()
     words = page_of(spread)
     for key in ("bids", "parts", "ensemble", "instances"):
@@ -201,7 +199,7 @@ def test_two_sites_of_one_name_are_told_apart_on_every_page(spread: Spread) -> N
     assert f"rack-7 of lab (…{spread.peer.did[-6:]})" in listed
 
 
-def test_lists_say_where_and_whose_job(spread: Spread, job: Deployment) -> None:
+def test_lists_show_the_location_and_origin_site_of_a_job(spread: Spread, job: Deployment) -> None:
     spread.people.deploy("alice")
     client = spread.people.client("alice")
     page = client.get("/deployments/").content.decode()
@@ -233,7 +231,7 @@ def test_a_spread_deployment_is_listed_with_its_nodes(spread: Spread) -> None:
         (GraphEdge(1, "a", "b", 0, 100, 0.0, "", math.inf), "kept", "≥ 100 Kbit/s"),
     ],
 )
-def test_an_edge_says_how_it_stands(way: GraphEdge, state: str, label: str) -> None:
+def test_graph_edge_has_the_expected_state_and_label(way: GraphEdge, state: str, label: str) -> None:
     assert (way.state, way.label) == (state, label)
 
 
@@ -252,7 +250,7 @@ def along(first: Curve, second: Curve) -> bool:
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("columns", [1, 2, 5])
-def test_twenty_nodes_and_their_ways_do_not_cover_each_other(columns: int, seed: int) -> None:
+def test_twenty_nodes_and_their_edges_do_not_overlap(columns: int, seed: int) -> None:
     vertices = [
         Vertex(f"n{number}", "", "running", (VertexAllocation("a", "running"),) * (number % 7))
         for number in range(20)
@@ -290,7 +288,7 @@ def test_twenty_nodes_and_their_ways_do_not_cover_each_other(columns: int, seed:
     }
 
 
-def test_sites_are_links_for_whoever_may_open_their_pages(spread: Spread) -> None:
+def test_site_names_are_links_only_for_users_who_may_open_them(spread: Spread) -> None:
     for name, offered in (("alice", True), ("bob", False)):
         page = page_of(spread, name=name)
         assert (f"/peers/{spread.peer.pk}/" in page) is offered
@@ -299,7 +297,7 @@ def test_sites_are_links_for_whoever_may_open_their_pages(spread: Spread) -> Non
         assert (reached == 200) is offered
 
 
-def test_bids_are_shown_a_page_at_a_time_and_by_verdict_while_the_drawing_knows_all(spread: Spread) -> None:
+def test_bids_are_paginated_and_filtered_while_the_graph_uses_all_of_them(spread: Spread) -> None:
     for number in range(60):
         spread.bid(
             spread.request, node_of(spread.peer, f"n{number:02}"), "aaa", "lost", why={"message": "dearer"}
@@ -314,7 +312,7 @@ def test_bids_are_shown_a_page_at_a_time_and_by_verdict_while_the_drawing_knows_
     assert "the least cost of 2 bids" in won and "dearer" not in won
 
 
-def test_an_offer_of_a_round_that_placed_nothing_is_not_on_its_way_any_more(spread: Spread) -> None:
+def test_offer_from_a_round_that_placed_nothing_is_shown_as_not_chosen(spread: Spread) -> None:
     spread.bid(spread.request, node_of(spread.peer, "late"), "back", "offered")
     assert "placed nothing" not in section(page_of(spread), "bids")
     spread.request.decided = True
@@ -323,7 +321,7 @@ def test_an_offer_of_a_round_that_placed_nothing_is_not_on_its_way_any_more(spre
     assert "Not chosen this bidding round placed nothing" in words
 
 
-def test_what_was_never_placed_has_no_usage_and_no_log(spread: Spread) -> None:
+def test_unplaced_deployment_has_no_usage_or_log_panel(spread: Spread) -> None:
     assert 'id="stats"' in page_of(spread, tab="usage/") and "dms/log.js" in page_of(spread, tab="logs/")
     spread.deployment.allocations.all().delete()
     Deployment.objects.filter(pk=spread.deployment.pk).update(status="Failed")
@@ -331,7 +329,7 @@ def test_what_was_never_placed_has_no_usage_and_no_log(spread: Spread) -> None:
     assert 'id="stats"' not in page and 'id="log"' not in page and "dms/log.js" not in page
 
 
-def test_what_a_lost_site_has_is_not_called_running_anywhere(spread: Spread) -> None:
+def test_allocation_on_a_lost_site_is_never_shown_as_running(spread: Spread) -> None:
     client = spread.people.client("bob")
     assert "Not answering" not in page_of(spread) + client.get("/deployments/").content.decode()
     Part.objects.update(lost_at=timezone.now())
@@ -349,7 +347,7 @@ def test_what_a_lost_site_has_is_not_called_running_anywhere(spread: Spread) -> 
     assert "Not answering" not in page_of(spread)
 
 
-def test_a_large_ensemble_scrolls_in_its_place_and_long_ids_are_short(spread: Spread) -> None:
+def test_large_ensemble_graph_scrolls_and_long_ids_are_shortened(spread: Spread) -> None:
     peer_id = "12D3KooWMZuwA9iZck4W1jpbvQrRSe38NTrL4un57NuYfR9xsvfw"
     reason = {"check": "peer", "message": "pinned to another peer", "needed": peer_id, "available": "none"}
     Deployment.objects.filter(pk=spread.deployment.pk).update(reasons=[reason], status="Failed")

@@ -68,9 +68,7 @@ async def test_a_foreign_origin_is_refused(clients):
         ("localhost:8765", "ws", "null", False),
     ],
 )
-async def test_a_page_on_another_port_of_the_host_is_a_foreign_one(
-    clients, settings, host, scheme, origin, own
-):
+async def test_origin_with_another_port_is_refused(clients, settings, host, scheme, origin, own):
     settings.ALLOWED_HOSTS = ["localhost", "127.0.0.1", "lab.example"]
     settings.DMS_PUBLIC_URL = "https://dms.example:8443"
     opened = socket(clients["bob"], origin=(b"origin", origin.encode()))
@@ -87,7 +85,7 @@ async def subscribe(communicator, *groups):
     return await communicator.receive()
 
 
-async def test_groups_are_given_only_for_what_the_person_may_see(people, clients):
+async def test_only_permitted_groups_can_be_subscribed(people, clients):
     deployment = await sync_to_async(people.deploy)("bob")
     bob = await sync_to_async(people.identity)("bob")
     groups = [
@@ -107,7 +105,7 @@ async def test_groups_are_given_only_for_what_the_person_may_see(people, clients
         await communicator.disconnect()
 
 
-async def test_a_change_is_passed_on_to_who_subscribed(people, clients):
+async def test_change_is_sent_only_to_subscribers(people, clients):
     deployment = await sync_to_async(people.deploy)("bob")
     # That it was made is told by another thread, perhaps only after we have subscribed.
     await asyncio.to_thread(live.flush_live_updates, PATIENCE_S)
@@ -126,7 +124,7 @@ async def test_a_change_is_passed_on_to_who_subscribed(people, clients):
     await strange.disconnect()
 
 
-async def test_nonsense_is_answered_not_fatal(clients):
+async def test_invalid_message_gets_an_error_and_keeps_the_socket_open(clients):
     communicator = socket(clients["bob"])
     assert await communicator.connect()
     nonsense: object
@@ -180,7 +178,7 @@ async def test_a_log_is_followed_to_its_end(people, clients, monkeypatch):
     assert source.stream == "stderr"
 
 
-async def test_the_id_in_the_address_of_a_log_means_the_instance_that_serves(people, clients, monkeypatch):
+async def test_allocation_id_in_a_log_url_resolves_to_the_current_instance(people, clients, monkeypatch):
     monkeypatch.setenv("DMS_NODE_ID", str(people.node.pk))
     moved, source = await sync_to_async(move)(people), Log(b"one\n")
     monkeypatch.setattr(WORKER_INTERFACES, "logs", source)
@@ -190,7 +188,7 @@ async def test_the_id_in_the_address_of_a_log_means_the_instance_that_serves(peo
         assert (await everything(communicator), source.key) == (("one\n", ""), row.pk)
 
 
-async def test_a_strangers_log_and_a_bad_stream_are_refused(people, clients, monkeypatch):
+async def test_log_of_another_user_and_an_invalid_stream_are_refused(people, clients, monkeypatch):
     allocation = await sync_to_async(allocate)(people)
     monkeypatch.setattr(WORKER_INTERFACES, "logs", Log(b"secret"))
     assert await refused(socket(clients["charlie"], f"/ws/logs/{allocation.pk}/"))
@@ -209,7 +207,7 @@ async def test_reading_stops_when_the_page_is_closed(people, clients, monkeypatc
     assert await asyncio.to_thread(source.closed.wait, 10)
 
 
-async def test_a_failing_log_says_so(people, clients, monkeypatch):
+async def test_log_read_failure_is_reported_to_the_client(people, clients, monkeypatch):
     class Broken(Log):
         def read(self, *args, **kwargs):
             raise OSError("engine away")
@@ -223,7 +221,7 @@ async def test_a_failing_log_says_so(people, clients, monkeypatch):
     assert (text, problem) == ("", "the log cannot be read: engine away")
 
 
-async def test_followed_logs_of_one_person_leave_one_for_another(people, clients, monkeypatch):
+async def test_one_user_cannot_take_all_log_follower_slots(people, clients, monkeypatch):
     allocation = await sync_to_async(allocate)(people)
     monkeypatch.setitem(NUMBERS.__dict__, "log_followers_max", 2)
     monkeypatch.setattr(WORKER_INTERFACES, "logs", Log(b"", forever=True))
@@ -240,7 +238,7 @@ async def test_followed_logs_of_one_person_leave_one_for_another(people, clients
     await first.disconnect()
 
 
-async def test_open_pages_of_one_person_leave_a_socket_for_another(clients, monkeypatch):
+async def test_one_user_cannot_take_all_live_page_sockets(clients, monkeypatch):
     monkeypatch.setitem(NUMBERS.__dict__, "live_sockets_max", 2)
     first, other = socket(clients["bob"], "/ws/live/"), socket(clients["alice"], "/ws/live/")
     assert await first.connect()
@@ -251,5 +249,5 @@ async def test_open_pages_of_one_person_leave_a_socket_for_another(clients, monk
     assert not PAGES.used
 
 
-async def test_any_other_address_is_refused(clients):
+async def test_unknown_websocket_path_is_refused(clients):
     assert await refused(socket(clients["bob"], "/ws/nothing/"))

@@ -72,24 +72,24 @@ def primary(people, row, tab=""):
 
 
 @pytest.mark.parametrize("tail", ["", "logs/?of=web", "terminal/web/", "versions/", "change/", "details/"])
-def test_a_browser_is_led_from_the_id_to_the_name(people, tail):
+def test_id_url_redirects_a_browser_to_the_name_url(people, tail):
     row = running(people)
     assert opened(people, f"/deployments/{row.pk}/{tail}") == (f"/deployments/bob/shop/{tail}", row.pk)
 
 
-def test_a_typed_name_or_the_beginning_of_an_id_leads_to_the_tab(people):
+def test_name_or_id_prefix_redirects_to_the_requested_tab(people):
     row = running(people)
     for key in ("shop", row.pk[:8]):
         assert opened(people, f"/deployments/{key}/usage/") == ("/deployments/bob/shop/usage/", row.pk)
 
 
-def test_a_reused_name_means_the_deployment_that_runs_and_the_ended_one_keeps_an_address(people):
+def test_reused_name_opens_the_running_deployment_and_the_ended_one_keeps_a_url(people):
     old, new = named(people, "shop", status="Completed"), named(people, "shop", status="Running")
     assert opened(people, f"/deployments/{old.pk}/") == (f"/deployments/bob/shop~{old.pk[:8]}/", old.pk)
     assert opened(people, f"/deployments/{new.pk}/") == ("/deployments/bob/shop/", new.pk)
 
 
-def test_two_running_namesakes_are_told_apart_and_their_name_leads_to_the_list(people):
+def test_name_shared_by_two_running_deployments_redirects_to_the_list(people):
     for row in (named(people, "shop", status="Running"), named(people, "shop", status="Running")):
         assert opened(people, f"/deployments/{row.pk}/")[1] == row.pk
     assert people.client("bob").get("/deployments/bob/shop/").url == "/deployments/"
@@ -98,7 +98,7 @@ def test_two_running_namesakes_are_told_apart_and_their_name_leads_to_the_list(p
 @pytest.mark.parametrize(
     "name", ["new", "logs", "files", "stats", "a/b", "web, db", "..", "größe", "x~12345678"]
 )
-def test_every_name_has_an_address_that_leads_to_its_deployment(people, name):
+def test_any_deployment_name_gets_a_working_url(people, name):
     row = named(people, name)
     for tail in ("", "logs/"):
         address, shown = opened(people, f"/deployments/{row.pk}/{tail}")
@@ -110,7 +110,7 @@ def test_a_deployment_that_is_called_like_a_tab_is_found_by_its_name(people):
     assert opened(people, "/deployments/bob/logs/")[1] == row.pk
 
 
-def test_a_shared_deployment_has_its_owner_in_the_address_beside_an_own_namesake(people):
+def test_shared_deployment_url_includes_its_owner_when_names_collide(people):
     theirs, own = named(people, "shop"), named(people, "shop", "charlie")
     for path in ("bob/shop", f"bob/shop~{theirs.pk[:8]}", theirs.pk):
         assert people.client("charlie").get(f"/deployments/{path}/", headers=BROWSER).status_code == 404
@@ -133,7 +133,7 @@ def test_a_shared_deployment_has_its_owner_in_the_address_beside_an_own_namesake
 
 
 @pytest.mark.parametrize("tail", ["", "settings/", "change/", "rollback/1/", "terminal/web/"])
-def test_forms_and_live_updates_of_a_named_page_go_to_the_id(people, tail):
+def test_forms_and_live_updates_on_a_name_url_use_the_id(people, tail):
     row = running(people)
     client = people.client("bob")
     page = client.get(f"/deployments/bob/shop/{tail}").content.decode()
@@ -146,7 +146,7 @@ def test_forms_and_live_updates_of_a_named_page_go_to_the_id(people, tail):
     assert client.post(f"/deployments/bob/shop/{tail}").status_code == 405
 
 
-def test_the_terminal_tab_opens_a_copy_that_runs_or_says_that_none_does(people):
+def test_terminal_tab_opens_a_running_replica_or_explains_that_none_runs(people):
     row = running(people)
     assert opened(people, "/deployments/bob/shop/terminal/")[0] == "/deployments/bob/shop/terminal/web/"
     ended(row, "exit_code", 1)
@@ -154,7 +154,7 @@ def test_the_terminal_tab_opens_a_copy_that_runs_or_says_that_none_does(people):
     assert "There are no files to show" in main_of(people, row, "files/")
 
 
-def test_a_service_with_a_web_page_has_open_and_its_address(people, monkeypatch):
+def test_web_service_shows_an_open_button_and_its_url(people, monkeypatch):
     row = running(people)
     assert primary(people, row) == []
     ports = {row.allocations.get().pk: [80, 81]}
@@ -168,13 +168,13 @@ def test_a_service_with_a_web_page_has_open_and_its_address(people, monkeypatch)
     ("cause", "remedy"),
     [("exit_code", "Read the log"), ("oom_killed", "Give it more memory"), ("killed", "Start")],
 )
-def test_a_failed_deployment_has_the_remedy_of_its_cause(people, cause, remedy):
+def test_failed_deployment_offers_the_fix_for_its_cause_as_primary_action(people, cause, remedy):
     row = running(people)
     ended(row, cause, 1)
     assert primary(people, row) == [remedy]
 
 
-def test_a_stopped_deployment_has_start(people):
+def test_stopped_deployment_offers_start_as_primary_action(people):
     row = running(people)
     people.client("bob").post(f"/deployments/{row.pk}/shutdown/")
     deployment_advance(row.pk)
@@ -182,7 +182,7 @@ def test_a_stopped_deployment_has_start(people):
     assert primary(people, row) == ["Start"]
 
 
-def test_a_finished_task_has_its_results(people):
+def test_finished_task_offers_its_results_as_primary_action(people):
     row = running(people, "task")
     ended(row, "completed")
     assert primary(people, row) == ["Read the log"]
@@ -195,14 +195,14 @@ def test_a_finished_task_has_its_results(people):
     assert people.client("bob").get(f"/deployments/{row.pk}/files/").url == results
 
 
-def test_the_steps_show_only_while_it_starts(people):
+def test_progress_steps_are_shown_only_during_startup(people):
     starting = people.deploy("bob")
     deployment_advance(starting.pk)
     assert 'aria-current="step"' in main_of(people, starting)
     assert 'aria-label="Steps"' not in main_of(people, running(people))
 
 
-def test_the_tabs_before_details_need_no_word_of_the_engine(people):
+def test_tabs_before_details_show_no_internal_jargon(people):
     starting, row = people.deploy("bob"), running(people)
     deployment_advance(starting.pk)
     pages = [main_of(people, row, tab) for tab in ("", "logs/", "usage/")] + [main_of(people, starting)]
@@ -211,7 +211,7 @@ def test_the_tabs_before_details_need_no_word_of_the_engine(people):
         assert not re.findall(r"(?i)ensemble|allocation|orchestrat|commit|\bbid|here\.|did:", words_of(page))
 
 
-def test_a_card_sums_the_use_of_its_copies_against_their_limit(people):
+def test_service_card_sums_replica_usage_against_the_limit(people):
     row = running(people, replicas=2)
     for one in row.allocations.all():
         for age_s in (60, 0):
@@ -222,7 +222,7 @@ def test_a_card_sums_the_use_of_its_copies_against_their_limit(people):
     assert "Cores 0.4 of 1 " in words_of(page) and "Memory 100 MiB of 512 MiB" in words_of(page)
 
 
-def test_an_old_reading_is_not_shown_as_the_present_use():
+def test_stale_reading_is_not_shown_as_current_usage():
     assert (
         compute_service_load([ReplicaReading("a", 300, 5), ReplicaReading("a", 200, 9)], 10, fresh_s=35).used
         is None

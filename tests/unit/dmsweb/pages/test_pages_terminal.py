@@ -24,7 +24,7 @@ def path(people):
     return "/deployments/bob/of-bob/terminal/hello/"
 
 
-def test_its_policy_takes_style_elements_with_the_nonce_of_this_answer_alone(people, path):
+def test_security_policy_allows_styles_only_with_a_per_response_nonce(people, path):
     client = people.client("bob")
     nonces = set()
     for _ in range(2):
@@ -39,14 +39,14 @@ def test_its_policy_takes_style_elements_with_the_nonce_of_this_answer_alone(peo
     assert "nonce" not in client.get("/").headers["Content-Security-Policy"]
 
 
-def test_its_scripts_are_loaded_nowhere_else(people, path):
+def test_terminal_scripts_load_only_on_the_terminal_page(people, path):
     client = people.client("bob")
     assert "xterm" in client.get(path).content.decode()
     for other in ("/", "/deployments/", path.partition("terminal")[0]):
         assert "xterm" not in client.get(other).content.decode()
 
 
-def test_strangers_find_nothing_and_who_may_not_hears_which_capability_it_needs(people, path):
+def test_other_users_get_404_and_a_missing_capability_is_named(people, path):
     assert people.client("charlie").get(path).status_code == 404
     assert people.client("bob").get(path.replace("hello", "nope")).status_code == 404
     deployment = path.partition("terminal")[0]
@@ -59,12 +59,12 @@ def test_strangers_find_nothing_and_who_may_not_hears_which_capability_it_needs(
     assert path not in people.client("bob").get(deployment).content.decode()
 
 
-def test_only_what_runs_offers_one(people, path):
+def test_terminal_is_offered_only_for_running_allocations(people, path):
     Allocation.objects.update(status="failed")
     assert path not in people.client("bob").get(path.partition("terminal")[0]).content.decode()
 
 
-def test_what_runs_on_a_lost_machine_offers_none(people, path):
+def test_terminal_and_restart_are_not_offered_on_a_lost_machine(people, path):
     """Nobody there would answer: neither a terminal nor a restart."""
     Node.objects.filter(pk=people.node.pk).update(lost_at=timezone.now())
     page = people.client("bob").get(path.partition("terminal")[0]).content.decode()

@@ -48,7 +48,7 @@ NOW = datetime(2026, 1, 1, tzinfo=UTC)
         (-5, "0.0 s"),
     ],
 )
-def test_span(seconds, text):
+def test_time_span_is_formatted_as_text(seconds, text):
     assert format_time_span(seconds) == text
 
 
@@ -68,7 +68,7 @@ def test_span(seconds, text):
         (200_000, "2 d ago"),
     ],
 )
-def test_since(seconds, text):
+def test_relative_time_is_formatted_as_text(seconds, text):
     assert format_relative_time(NOW - timedelta(seconds=seconds), NOW) == text
 
 
@@ -84,11 +84,11 @@ def test_since(seconds, text):
         (1, "< 0.01"),
     ],
 )
-def test_gib(value, text):
+def test_bytes_are_formatted_as_gib(value, text):
     assert format_gib(value) == text
 
 
-def test_cores():
+def test_centicores_are_formatted_as_cores():
     assert [format_core_number(value) for value in (0, 5, 100, 720, 1000)] == ["0", "0.05", "1", "7.2", "10"]
 
 
@@ -98,13 +98,13 @@ def test_ids_are_shortened_in_the_middle():
     assert shorten_id("short") == "short"
 
 
-def test_every_stored_state_has_a_look():
+def test_every_stored_state_has_a_display_entry():
     for choices in (Deployment.Status, Allocation.Status, Bid.Verdict, Reservation.State):
         for value in choices:
             assert value.lower() in STATES, value
 
 
-def test_the_rules_colours():
+def test_states_have_the_colour_of_their_category():
     moving = {"Preparing", "Committing", "Provisioning", "Updating", "ShuttingDown"}
     assert {(get_state_display(name).colour, get_state_display(name).moving) for name in moving} == {
         ("blue", True)
@@ -131,11 +131,11 @@ def test_the_rules_colours():
         ("Failed", "failed", False, "Failed"),
     ],
 )
-def test_a_deployment_has_one_word(status, outcome, queued, word):
+def test_deployment_status_and_outcome_map_to_one_label(status, outcome, queued, word):
     assert get_deployment_state_label(status, outcome, queued=queued) == word
 
 
-def test_a_service_has_the_words_of_its_deployment():
+def test_service_states_use_the_same_labels_as_deployments():
     names = ("pending", "running", "completed", "terminated", "failed")
     assert list(map(get_state_label, names)) == ["Starting", "Running", "Finished", "Stopped", "Failed"]
 
@@ -149,7 +149,7 @@ amounts = st.integers(min_value=0, max_value=1 << 50)
 
 
 @given(amounts, amounts, amounts, amounts)
-def test_a_meter_never_leaves_its_bar(total, allocated, committed, others):
+def test_meter_segments_stay_within_the_bar(total, allocated, committed, others):
     reading = Meter("CPU", total, allocated, committed, others, "GiB", "")
     end = 0.0
     for part in reading.segments:
@@ -159,7 +159,7 @@ def test_a_meter_never_leaves_its_bar(total, allocated, committed, others):
     assert reading.free >= 0
 
 
-def test_a_meter_says_its_numbers():
+def test_meter_text_states_its_numbers():
     reading = Meter("CPU", 1600, 720, 190, 100, "cores", "")
     assert reading.text == "7.2 of 16 cores in use · 1.9 reserved · 1 used by others and shared"
     assert [part.kind for part in reading.segments] == ["allocated", "committed", "others"]
@@ -174,11 +174,11 @@ def test_a_meter_says_its_numbers():
         ("plain", "plain"),
     ],
 )
-def test_a_failed_check_says_nothing_twice(reason, text):
+def test_failed_check_message_does_not_repeat_its_details(reason, text):
     assert sentence(reason) == text
 
 
-def test_a_long_name_keeps_what_tells_it_apart():
+def test_shortened_name_keeps_its_distinguishing_suffix():
     assert middle("lab (…3Xy7Qz)", 32) == "lab (…3Xy7Qz)"
     assert middle("the laboratory for everything (…3Xy7Qz)", 24) == "the laborat…ng (…3Xy7Qz)"
 

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 __all__ = ["executors_and_no_probe"]
 
 
-def test_every_step_shows_the_whole_line(people):
+def test_every_step_shows_the_whole_pipeline(people):
     prepare = submit_job(people, "prepare")
     sweep = batch_of(people, After=[{"Name": "prepare"}])
     merge = submit_job(people, "merge", "sweep", "prepare")
@@ -30,7 +30,7 @@ def test_every_step_shows_the_whole_line(people):
         assert f'href="{url}" aria-current="step"' in page.text
 
 
-def test_line_ends_at_a_step_that_the_viewer_may_not_see(people):
+def test_pipeline_ends_at_a_step_that_the_viewer_may_not_see(people):
     prepare = submit_job(people, "prepare")
     hidden = submit_job(people, "confidential", prepare)
     merge = submit_job(people, "merge", hidden)

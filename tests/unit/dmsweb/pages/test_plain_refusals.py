@@ -43,7 +43,7 @@ def test_every_pattern_of_a_request_has_a_description(request_types):
     assert not patterns - PATTERN_DESCRIPTIONS.keys()
 
 
-def test_no_behavior_refuses_a_field_in_the_terms_of_python(request_types):
+def test_validation_errors_contain_no_python_terms(request_types):
     texts = set()
     for kind in request_types:
         for value in WRONG_VALUES:
@@ -77,7 +77,7 @@ def test_a_refusal_of_a_behavior_has_names_instead_of_dids(people, monkeypatch):
     assert caught.value.hint.endswith(bob.did)
 
 
-def test_a_did_stays_where_a_name_would_not_do(people):
+def test_did_is_kept_where_a_name_cannot_replace_it(people):
     bob, namesake = people.identity("bob"), people.identity("charlie")
     namesake.name = "bob"
     namesake.save()

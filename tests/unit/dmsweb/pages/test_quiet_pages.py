@@ -24,7 +24,7 @@ def unmeasured(monkeypatch):
     monkeypatch.setattr(OUTSIDE, "probe", None)
 
 
-def test_no_cause_says_failed_twice():
+def test_failure_descriptions_contain_the_word_failed_at_most_once():
     assert not [cause for cause in Cause if describe_allocation_failure("web", cause).count("failed") > 1]
 
 
@@ -40,7 +40,7 @@ def test_a_failure_has_one_badge_one_sentence_and_one_event(people, cause):
     assert sum("failed" in event.text for event in people.client("bob").get("/").context["events"]) == 1
 
 
-def test_what_happens_again_is_listed_again():
+def test_recurring_events_are_listed_again():
     lines = [
         (EventKind.START, "started by bob"),
         (EventKind.STATUS, "stopping: too late"),
@@ -67,7 +67,7 @@ def test_the_bars_of_an_idle_machine_are_empty(people):
     assert re.findall(r'class="pool-meter"[^>]*><rect width="(\d+)%', page) == ["0", "0"]
 
 
-def test_no_bar_is_as_wide_as_what_is_free():
+def test_no_meter_uses_free_capacity_as_its_width():
     free_width = re.compile(r'width="\{(\{|% widthratio) [\w.]*free')
     assert not [file for file in (ROOT / "templates").rglob("*.html") if free_width.search(file.read_text())]
 

@@ -36,7 +36,7 @@ def shared(people):
     return at
 
 
-def test_each_level_allows_what_it_says(people, shared):
+def test_each_share_level_grants_its_documented_actions(people, shared):
     for level, can_exec, can_stop in (("see", False, False), ("use", True, False), ("manage", True, True)):
         deployment = shared(level)
         charlie = people.identity("charlie")
@@ -52,7 +52,7 @@ def test_each_level_allows_what_it_says(people, shared):
     ask(people.identity("charlie"), SHUTDOWN, ID=deployment.pk)
 
 
-def test_the_pages_of_both_people_hear_of_a_change_of_sharing_once(
+def test_share_change_notifies_the_pages_of_both_users_once(
     people, shared, monkeypatch, django_capture_on_commit_callbacks
 ):
     for level in ("see", None):
@@ -73,7 +73,7 @@ def test_a_refusal_names_the_level(people, shared):
         ask(people.identity("charlie"), SHARE, ID=deployment.pk, With="alice", Level="see")
 
 
-def test_the_end_of_the_sharing_ends_access(people, shared):
+def test_unsharing_ends_access(people, shared):
     deployment = shared("manage")
     charlie = people.identity("charlie")
     assert deployment in visible_to(charlie)
@@ -87,14 +87,14 @@ def test_the_end_of_the_sharing_ends_access(people, shared):
         shared(None)
 
 
-def test_an_unknown_person_and_the_owner_are_refused(people, shared):
+def test_sharing_with_an_unknown_user_or_the_owner_is_refused(people, shared):
     with pytest.raises(Refusal, match="nobody called 'nadia'"):
         shared("see", "nadia")
     with pytest.raises(Refusal, match="who owns it"):
         shared("see", "bob")
 
 
-def test_the_page_shares_and_ends_it(people, shared):
+def test_page_can_share_and_unshare(people, shared):
     deployment = shared("see")
     client, where = people.client("bob"), f"/deployments/{deployment.pk}/"
     page = client.get(where)
@@ -142,7 +142,7 @@ def test_only_a_recipient_can_leave(people, shared):
     assert deployment in visible_to(people.identity("charlie"))
 
 
-def test_the_page_of_a_recipient_leaves_the_share(people, shared):
+def test_recipient_can_leave_a_share_from_the_page(people, shared):
     where = f"/deployments/{shared('see').pk}/"
     assert b"leave-dialog" not in people.client("bob").get(where).content
     client = people.client("charlie")

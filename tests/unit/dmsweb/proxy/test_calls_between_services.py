@@ -64,7 +64,7 @@ async def scene(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[S
         yield await sync_to_async(Scene)(people, service)
 
 
-async def test_only_pages_of_the_same_deployment_may_call(scene: Scene) -> None:
+async def test_only_pages_of_the_same_deployment_may_make_cross_origin_calls(scene: Scene) -> None:
     web, other = scene.origins["web"], scene.origins["other"]
     for origin in (
         other,
@@ -96,7 +96,7 @@ async def test_a_preflight_does_not_reach_a_private_service(scene: Scene) -> Non
     assert scene.service.heard == []
 
 
-async def test_a_browser_calls_for_a_visitor_who_has_entered(scene: Scene) -> None:
+async def test_browser_can_call_a_sibling_service_after_the_visitor_has_opened_it(scene: Scene) -> None:
     api = scene.origins["api"]
 
     def browse() -> list[str]:

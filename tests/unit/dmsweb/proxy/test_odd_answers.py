@@ -77,13 +77,13 @@ def read(*parts: bytes, method: str = "GET") -> tuple[ResponseParser, bytes]:
     return answer, b"".join(body)
 
 
-def test_only_a_correct_answer_leaves_its_connection_for_the_next_request() -> None:
+def test_only_a_well_formed_response_leaves_the_connection_reusable() -> None:
     assert {name for name, data in (CORRECT | ODD).items() if read(data)[0].reusable} == set(CORRECT)
     assert not read(OK[:-2], method="HEAD")[0].reusable
 
 
 @pytest.mark.parametrize("data", REFUSED, ids=REFUSED.values())
-def test_an_answer_that_cannot_be_passed_on_says_why(data: bytes) -> None:
+def test_invalid_response_is_rejected_with_a_reason(data: bytes) -> None:
     with pytest.raises(InvalidResponseError, match=REFUSED[data]):
         read(data)
 
@@ -103,7 +103,7 @@ def outcome(*parts: bytes) -> Any:
     return None
 
 
-def test_an_answer_means_the_same_however_it_is_cut_and_the_server_can_write_it() -> None:
+def test_response_parsing_is_independent_of_chunk_boundaries() -> None:
     chance = random.Random(35)
     for _ in range(5000):
         data = damaged(chance)
@@ -127,7 +127,7 @@ def address(service: Service, target: str = "/") -> str:
 
 
 @with_rows
-async def test_curl_gets_the_same_through_the_site_as_from_the_service(service: Service) -> None:
+async def test_curl_gets_the_same_result_through_the_proxy_as_directly(service: Service) -> None:
     service.closes, shown = True, ("-w", " %{http_code} %header{x-a}")
     for name, service.answer in (CORRECT | ODD).items():
         direct = await curl(*shown, f"http://127.0.0.1:{service.port}/")
@@ -136,7 +136,7 @@ async def test_curl_gets_the_same_through_the_site_as_from_the_service(service: 
 
 
 @with_rows
-async def test_bytes_on_a_resting_connection_reach_no_visitor(service: Service) -> None:
+async def test_stray_bytes_on_an_idle_connection_reach_no_visitor(service: Service) -> None:
     assert await curl(address(service), address(service)) == (0, b"okok")
     (kept,) = service.writers
     kept.write(HEAD + b"Content-Length: 6\r\n\r\nforged")
@@ -145,7 +145,9 @@ async def test_bytes_on_a_resting_connection_reach_no_visitor(service: Service) 
 
 
 @with_rows
-async def test_a_body_keeps_its_length_and_its_connection_is_not_kept(service: Service) -> None:
+async def test_content_length_named_in_connection_header_is_kept_and_connection_not_reused(
+    service: Service,
+) -> None:
     assert await curl("-d", "hello", "-H", "Connection: content-length", address(service)) == (0, b"ok")
     assert b"content-length: 5\r\n" in service.heard[0]
     await curl(address(service))

@@ -233,7 +233,7 @@ ENDS: dict[str, tuple[Callable[[Site], Any], set[str]]] = {
 
 
 @pytest.mark.parametrize("how", ENDS)
-async def test_the_end_of_a_right_ends_the_connections_that_rest_on_it(people: Any, how: str) -> None:
+async def test_losing_a_right_closes_the_connections_that_depend_on_it(people: Any, how: str) -> None:
     site = await sync_to_async(Site)(people)
     end, expected = ENDS[how]
     assert await ended_by(await sync_to_async(site.ways)(), lambda: end(site), expected) == expected
@@ -248,7 +248,7 @@ async def test_a_logout_ends_every_connection_of_the_login(people: Any) -> None:
 @pytest.mark.parametrize(
     ("who", "verb", "more"), [("bob", "share", {"With": "charlie"}), ("charlie", "share/leave", {})]
 )
-async def test_the_end_of_a_share_with_a_person_ends_their_connections(
+async def test_unsharing_closes_the_connections_of_the_recipient(
     people: Any, who: str, verb: str, more: dict[str, str]
 ) -> None:
     site = await sync_to_async(Site)(people)
@@ -273,7 +273,7 @@ async def test_a_token_that_expires_ends_its_connections(people: Any, often: Non
 
 
 @pytest.mark.parametrize("how", ["unpublished", "new link", "owner disabled", "link expired"])
-async def test_visitors_without_a_login_leave_with_the_publication(
+async def test_unpublishing_closes_anonymous_connections(
     people: Any, how: str, request: pytest.FixtureRequest
 ) -> None:
     if how == "link expired":

@@ -35,11 +35,11 @@ DOMAIN = "apps.example.org"
         ("a b.localhost", None),
     ],
 )
-def test_the_host_says_who_answers(host: str, name: str | None) -> None:
+def test_host_header_selects_the_service(host: str, name: str | None) -> None:
     assert find_service_name_in_host(host, DOMAIN, OWN) == name
 
 
-def test_without_a_domain_only_this_machine_has_names() -> None:
+def test_without_a_domain_only_localhost_has_service_host_names() -> None:
     assert find_service_name_in_host("notebook.apps.example.org", "", OWN) is None
     assert find_service_host("192.0.2.1:8765", "notebook", "") is None
     assert find_service_host("dms.example.org:8443", "notebook", DOMAIN) == "notebook.apps.example.org:8443"
@@ -56,7 +56,7 @@ def test_names_are_short_and_valid() -> None:
     )
 
 
-def test_headers_of_one_connection_and_of_the_site_do_not_pass() -> None:
+def test_hop_by_hop_and_site_headers_are_stripped() -> None:
     sent = [
         (b"host", b"a.localhost:1"),
         (b"connection", b"close, X-Mine"),
@@ -80,7 +80,7 @@ def test_headers_of_one_connection_and_of_the_site_do_not_pass() -> None:
     assert rewrite_response_headers(304, [(b"content-length", b"5"), (b"etag", b"x")]) == [(b"etag", b"x")]
 
 
-def test_browsers_without_fetch_metadata_name_the_origin() -> None:
+def test_origin_header_decides_when_fetch_metadata_is_missing() -> None:
     here = "http://a.localhost:1"
     assert not is_cross_origin_request([], "GET", here)
     assert not is_cross_origin_request([(b"origin", here.encode())], "POST", here)
@@ -89,7 +89,7 @@ def test_browsers_without_fetch_metadata_name_the_origin() -> None:
 
 
 @pytest.mark.parametrize("path", ["//evil.example", "/\\evil.example", "https://evil.example", "", "/a\nb"])
-def test_nobody_is_led_to_another_host(path: str) -> None:
+def test_redirect_location_never_points_to_another_host(path: str) -> None:
     assert build_safe_location("http://a.localhost", path) in ("/", f"http://a.localhost{path}")
 
 

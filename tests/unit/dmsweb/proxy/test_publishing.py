@@ -64,7 +64,7 @@ def first(people):
 
 
 @pytest.mark.parametrize("how", ["delete", "prune", "retention"])
-def test_a_deleted_deployment_takes_its_publication_and_its_domain_with_it(people, first, how):
+def test_deleting_a_deployment_removes_its_publication_and_domain(people, first, how):
     publish(people, first, "alice", Domain="notebook.example.org")
     end(first)
     if how == "retention":
@@ -77,7 +77,7 @@ def test_a_deleted_deployment_takes_its_publication_and_its_domain_with_it(peopl
 
 
 @pytest.mark.parametrize(("ago", "replace"), [(timedelta(minutes=1), False), (timedelta(days=30), True)])
-def test_the_next_version_stays_public_says_so_and_outlives_the_former(people, first, ago, replace):
+def test_next_version_stays_public_after_the_previous_one_is_deleted(people, first, ago, replace):
     end(first, ago)
     second = deploy(people, Replace=replace)
     assert [one["words"] for one in second["Public"]] == [WORDS]
@@ -91,7 +91,7 @@ def test_a_name_that_is_used_again_much_later_is_private(people, first):
     assert open_for_strangers() == []
 
 
-def test_a_second_copy_is_private_and_leaves_the_address_to_the_first(people, first):
+def test_second_deployment_of_a_name_is_private_and_gets_another_address(people, first):
     second = deploy(people)["EnsembleID"]
     assert open_for_strangers() == [first]
     assert publish(people, second)["WebName"] != "notebook"
@@ -102,7 +102,7 @@ def test_a_second_copy_is_private_and_leaves_the_address_to_the_first(people, fi
 
 
 @pytest.mark.parametrize("how", ["share lowered", "share ended", "role lost"])
-def test_a_publication_ends_with_the_right_of_its_publisher(people, how):
+def test_publication_ends_when_its_publisher_loses_the_right(people, how):
     key = deploy(people)["EnsembleID"]
     ask(people, "share", ID=key, With="charlie", Level="manage")
     publish(people, key, "charlie")
@@ -116,7 +116,7 @@ def test_a_publication_ends_with_the_right_of_its_publisher(people, how):
     assert "Public" not in deploy(people, Replace=True)
 
 
-def test_lists_and_the_page_say_what_is_public(people, first):
+def test_lists_and_the_page_show_which_deployments_are_public(people, first):
     private = people.deploy("bob").pk
     client = people.client("bob")
     listed = {row["id"]: row["public"] for row in client.get("/api/v1/deployments/").json()["items"]}
@@ -147,7 +147,7 @@ def test_an_upgrade_keeps_publications_whose_deployment_exists(people, first):
 
 
 @pytest.mark.parametrize("publisher", ["charlie", "alice"])
-def test_a_publication_passes_on_only_with_the_right_of_its_publisher(people, publisher):
+def test_publication_transfers_only_if_its_publisher_has_rights_to_the_successor(people, publisher):
     key = deploy(people)["EnsembleID"]
     ask(people, "share", ID=key, With="charlie", Level="manage")
     publish(people, key, publisher)

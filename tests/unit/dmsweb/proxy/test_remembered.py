@@ -10,7 +10,7 @@ from dmsweb.proxy.domains import CachedValue
 
 
 @pytest.mark.django_db(transaction=True)
-async def test_an_unexpected_error_is_not_remembered() -> None:
+async def test_unexpected_error_is_not_cached() -> None:
     names = CachedValue(Mock(side_effect=[OSError("too many open files"), "shop"]), "", kept_s=60)
     with pytest.raises(OSError, match="too many"):
         await names.get_fresh()

@@ -114,14 +114,14 @@ async def shop(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Sh
     yield made
 
 
-async def test_only_ready_copies_get_visitors(shop: Shop) -> None:
+async def test_only_ready_replicas_get_requests(shop: Shop) -> None:
     await do(shop.run, web=service(replicas=4))
     await Allocation.objects.filter(name="web-1").aupdate(up_at=None)
     await Allocation.objects.filter(name="web-2").aupdate(health="unhealthy")
     assert await strangers() == {"web-3 1", "web-4 1"}
 
 
-async def test_a_visitor_stays_with_a_copy_while_that_is_ready(shop: Shop) -> None:
+async def test_visitor_sticks_to_a_replica_while_it_is_ready(shop: Shop) -> None:
     await do(shop.run, web=service(replicas=2))
     browser = visitor()
     first = (await browser.get("/")).text
@@ -140,7 +140,7 @@ async def test_a_single_public_service_sets_no_cookie(shop: Shop) -> None:
     assert not (await visitor().get("/", headers={"accept": "text/html"})).cookies
 
 
-async def test_what_was_not_sent_goes_to_another_copy(shop: Shop) -> None:
+async def test_unsent_request_is_retried_on_another_replica(shop: Shop) -> None:
     await do(shop.run, web=service(replicas=2))
     shop.closed = {"web-1"}
     assert await strangers(20, "POST") == {"web-2 1"}
@@ -149,7 +149,7 @@ async def test_what_was_not_sent_goes_to_another_copy(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize(("method", "times"), [("POST", 1), ("GET", 2)])
-async def test_only_a_safe_request_without_an_answer_is_repeated(shop: Shop, method: str, times: int) -> None:
+async def test_only_an_unanswered_safe_request_is_retried(shop: Shop, method: str, times: int) -> None:
     await do(shop.run, web=service(replicas=3))
     shop.mute = {"web-1", "web-2", "web-3"}
     assert ((await visitor().request(method, "/")).status_code, len(shop.heard)) == (502, times)
@@ -163,7 +163,7 @@ async def test_an_outdated_route_fails_no_request(shop: Shop, monkeypatch: pytes
     assert await strangers(2, "POST") == {"web 2"}
 
 
-async def test_a_kept_connection_does_not_lead_to_a_replaced_instance(shop: Shop) -> None:
+async def test_pooled_connection_does_not_reach_a_replaced_instance(shop: Shop) -> None:
     await do(shop.run, web=service())
     assert await strangers(2) == {"web 1"}
     await do(shop.apply, web=service(2), play=False)
@@ -171,7 +171,7 @@ async def test_a_kept_connection_does_not_lead_to_a_replaced_instance(shop: Shop
     assert await strangers(2) == {"web 2"}
 
 
-async def test_requests_wait_through_a_gap(shop: Shop) -> None:
+async def test_requests_are_held_while_no_replica_is_ready(shop: Shop) -> None:
     await do(shop.run, web=service())
     await do(shop.apply, web=service(2, update=STOP_FIRST), play=False)
     await do(shop.until, desired="retire")
@@ -184,7 +184,9 @@ async def test_requests_wait_through_a_gap(shop: Shop) -> None:
     assert {answer.text for answer in await waiting} == {"web 2"}
 
 
-async def test_after_a_long_gap_the_page_says_why(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_long_unavailability_gives_503_with_an_explanation(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(replicas, "NUMBERS", replace(NUMBERS, visit_wait_s=0.3))
     await do(shop.run, web=service())
     await do(shop.apply, web=service(2, update=STOP_FIRST), play=False)
@@ -194,14 +196,14 @@ async def test_after_a_long_gap_the_page_says_why(shop: Shop, monkeypatch: pytes
     assert "It is being updated" in answer.text
 
 
-async def test_a_stopped_service_lets_nobody_wait(shop: Shop) -> None:
+async def test_stopped_service_refuses_requests_at_once(shop: Shop) -> None:
     await do(shop.run, web=service())
     await Allocation.objects.aupdate(status="stopped", desired="stop", ended_at=timezone.now())
     answer = await visitor().get("/")
     assert (answer.status_code, answer.text) == (409, "allocation here.web is stopped\n")
 
 
-async def test_an_address_lasts_over_scaling_and_another_ensemble_node(shop: Shop) -> None:
+async def test_web_address_survives_scaling_and_a_change_of_ensemble_node(shop: Shop) -> None:
     await do(shop.run, web=service(), db=service())
     await do(shop.apply, web=service(replicas=0), db=service())
     await do(shop.apply, web=service(replicas=2), db=service(), node="there")

@@ -65,7 +65,7 @@ async def private(shop, **more):
     )["Token"]
 
 
-async def test_programs_are_held_up_to_a_number_and_then_answered(sleeper, monkeypatch):
+async def test_requests_are_held_up_to_a_limit_until_the_service_wakes(sleeper, monkeypatch):
     monkeypatch.setattr(replicas, "NUMBERS", replace(replicas.NUMBERS, visit_held_max=3))
     asking = [asyncio.create_task(visitor().post("/")) for _ in range(4)]
     refused = await next(asyncio.as_completed(asking))
@@ -133,7 +133,7 @@ async def test_replica_with_an_open_request_is_reported_as_busy(shop):
     assert await count_responses(shop, [request]) == {names[busy]: 1}
 
 
-async def test_a_program_that_has_left_is_held_no_longer(sleeper):
+async def test_held_request_is_dropped_when_its_client_disconnects(sleeper):
     gone = asyncio.Event()
     messages = [{"type": "http.request", "body": b""}]
 
@@ -154,7 +154,7 @@ async def test_a_program_that_has_left_is_held_no_longer(sleeper):
     assert not sleeper.heard
 
 
-async def test_a_websocket_that_has_left_is_held_no_longer(sleeper):
+async def test_held_websocket_is_dropped_when_its_client_disconnects(sleeper):
     talk = Socket(application, "/", [(b"host", b"shop.localhost")])
     talk.scope["raw_path"] = b"/"
     await talk.send_input({"type": "websocket.connect"})
@@ -163,7 +163,7 @@ async def test_a_websocket_that_has_left_is_held_no_longer(sleeper):
     assert talk.future.result() is None and not sleeper.heard
 
 
-async def test_a_namesake_takes_neither_tokens_nor_publication_of_a_sleeper(sleeper):
+async def test_new_deployment_of_the_same_name_takes_no_tokens_from_a_sleeping_one(sleeper):
     await private(sleeper)
     await do(sleeper.ask, verb="publish", EnsembleID="shop", Port=80, Access="everybody")
     given = tree(web=service()) | {"metadata": {"name": "shop"}}
@@ -172,7 +172,7 @@ async def test_a_namesake_takes_neither_tokens_nor_publication_of_a_sleeper(slee
         assert not await model.objects.filter(deployment=namesake).aexists()
 
 
-async def test_a_copy_that_still_loads_gets_no_request_and_the_wait_has_an_end(sleeper, monkeypatch):
+async def test_starting_replica_gets_no_request_and_the_wait_times_out(sleeper, monkeypatch):
     await do(sleeper.ask, verb="start", ID="shop")
     await do(played, row=sleeper.row)
     await Allocation.objects.aupdate(health="starting")
@@ -188,7 +188,7 @@ async def test_a_browser_gets_a_page_with_the_progress(sleeper):
     await until(is_woken)
 
 
-async def test_polls_health_checks_and_strangers_wake_nothing(sleeper):
+async def test_polls_health_checks_and_unauthorized_requests_do_not_wake_the_service(sleeper):
     for path, headers in (("/api/kernels", TAB), ("/health", {}), ("/health", {"accept": "text/html"})):
         assert "sleeps" in (await visitor().get(path, headers=headers)).text
     await private(sleeper)
@@ -198,12 +198,12 @@ async def test_polls_health_checks_and_strangers_wake_nothing(sleeper):
     assert not await do(is_woken)
 
 
-async def test_who_publishes_it_is_told_of_the_cost(sleeper):
+async def test_publishing_warns_that_any_visitor_can_wake_the_service(sleeper):
     answer = await do(sleeper.ask, verb="publish", EnsembleID="shop", Port=80, Access="everybody")
     assert "any visitor can wake it" in answer["Warning"]
 
 
-async def test_a_tab_that_repeats_itself_is_no_use(shop):
+async def test_repeated_polling_by_a_browser_tab_does_not_count_as_use(shop):
     await do(shop.run, web=service())
 
     async def last_use_after(path, headers, method="GET"):
@@ -219,7 +219,7 @@ async def test_a_tab_that_repeats_itself_is_no_use(shop):
     assert await last_use_after("/api/contents/notes.md?1798650020000", TAB) > first
 
 
-def test_the_rhythm_of_an_idle_editor_is_polling_and_typing_is_not():
+def test_idle_editor_messages_count_as_polling_but_typing_does_not():
     polls, periods = PollDetector(100), {13: 5, 233: 1, 1_050: 5, 199: 60}
     sent = [
         (size, second) for second in range(300) for size, period in periods.items() if not second % period
@@ -230,7 +230,7 @@ def test_the_rhythm_of_an_idle_editor_is_polling_and_typing_is_not():
     assert not any(polls.detect_poll_message(bytes(700), 400 + 120 * run) for run in range(3))
 
 
-async def test_noting_a_use_adds_no_query_to_a_request(shop, monkeypatch):
+async def test_recording_use_adds_no_query_to_a_request(shop, monkeypatch):
     monkeypatch.setattr(meter, "INTERVAL_S", 10**9)
     monkeypatch.setattr(replicas, "NUMBERS", replace(replicas.NUMBERS, visit_route_s=600))
     await do(shop.run, root={"sleep_after": "30m"}, web=service())
@@ -241,7 +241,7 @@ async def test_noting_a_use_adds_no_query_to_a_request(shop, monkeypatch):
     assert not [query for query in queries if "deployments_" in query]
 
 
-async def test_a_request_goes_to_the_copy_with_the_fewest_in_flight(shop):
+async def test_request_goes_to_the_replica_with_the_fewest_open_requests(shop):
     await do(shop.run, web=service(replicas=3))
     program, headers = visitor(), bearer(await private(shop))
     await program.get("/", headers=headers)
@@ -253,7 +253,7 @@ async def test_a_request_goes_to_the_copy_with_the_fewest_in_flight(shop):
     assert counts.pop(freest) == 2 and set(counts.values()) == {3}
 
 
-async def test_a_service_token_is_a_bearer_token_for_the_service_alone(shop):
+async def test_service_token_works_as_bearer_token_and_is_not_forwarded(shop):
     await do(shop.run, web=service())
     token = await private(shop)
     for address in ("http://shop.localhost/", "http://127.0.0.1/api/v1/deployments/"):

@@ -13,7 +13,7 @@ from tests.unit.dmsweb.elsewhere import node_of, site_known
 pytestmark = pytest.mark.django_db
 
 
-def test_the_name_of_another_sites_node_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_name_used_by_another_site_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     node_of(site_known(), "lab")
     key = PrivateKey.generate()
     with pytest.raises(Refusal, match="the name lab is taken by a node of another site") as refused:

@@ -13,7 +13,7 @@ from dmsweb.setup.certificate import ensure_certificate
 
 
 @pytest.mark.parametrize("gone", ["key.pem", "certificate.pem"])
-def test_where_one_of_both_is_gone_both_are_made_anew(tmp_path: Path, gone: str) -> None:
+def test_certificate_and_key_are_regenerated_if_either_is_missing(tmp_path: Path, gone: str) -> None:
     home = Home(tmp_path)
     ensure_certificate(home)
     key, certificate = home.path("tls", "key.pem"), home.path("tls", "certificate.pem")

@@ -26,7 +26,7 @@ from node.models import Node
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"])]
 
 
-def test_everything_is_made_once_and_kept_private() -> None:
+def test_prepare_creates_keys_node_and_administrator_once_with_private_permissions() -> None:
     selectors.clear_context_cache()
     first = prepare(lambda text: None)
     node = Node.objects.get()
@@ -57,7 +57,9 @@ def test_everything_is_made_once_and_kept_private() -> None:
     assert (Node.objects.count(), User.objects.count()) == (1, 1)
 
 
-def test_a_first_host_that_has_left_changes_nothing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_prepare_changes_nothing_on_a_former_first_host(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     selectors.clear_context_cache()
     prepare(lambda text: None)
     Node.objects.update(release="of the leader")

@@ -25,7 +25,9 @@ def hints(messages):
 
 
 @with_tables
-def test_the_checks_lead_from_an_empty_database_to_a_running_site(settings, monkeypatch, redis_url):
+def test_system_checks_name_each_next_step_from_empty_database_to_running_site(
+    settings, monkeypatch, redis_url
+):
     settings.REDIS_URL = redis_url
     selectors.clear_context_cache()
     assert hints(checks.check_site()) == {"W001": "run python manage.py migrate"}
@@ -51,7 +53,7 @@ def test_other_commands_do_not_run_these_checks():
     assert checks.TAG not in registry.registry.tags_available()
 
 
-async def test_without_static_files_pages_name_the_command_and_rest_goes_on(settings, tmp_path):
+async def test_without_static_files_pages_show_the_fix_and_rest_still_works(settings, tmp_path):
     async def site(scope, receive, send):
         await send({"type": "http.response.start", "status": 204})
         await send({"type": "http.response.body"})

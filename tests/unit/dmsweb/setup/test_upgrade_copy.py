@@ -21,7 +21,7 @@ def folder(tmp_path):
     return earlier
 
 
-def test_a_copy_that_fails_leaves_the_earlier_one_and_says_so(folder, monkeypatch):
+def test_failed_backup_copy_keeps_the_earlier_one_and_reports_it(folder, monkeypatch):
     def full(into):
         (into / "dms.sqlite3").write_text("ha")
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -34,14 +34,14 @@ def test_a_copy_that_fails_leaves_the_earlier_one_and_says_so(folder, monkeypatc
     assert "No space left" in said[-1] and "before an earlier upgrade" in said[-1]
 
 
-def test_a_whole_copy_replaces_the_earlier_one(folder, monkeypatch):
+def test_complete_backup_copy_replaces_the_earlier_one(folder, monkeypatch):
     monkeypatch.setattr(upgrade, "dump_databases", lambda into: (into / "dms.sqlite3").write_text("new"))
     upgrade._back_up_databases(folder, lambda text: None)
     assert list(folder.parent.iterdir()) == [folder]
     assert (folder / "dms.sqlite3").read_text() == "new"
 
 
-def test_a_service_keeps_the_earlier_copy_until_the_new_one_is_whole(folder, monkeypatch):
+def test_service_install_keeps_the_earlier_copy_until_the_new_one_is_complete(folder, monkeypatch):
     monkeypatch.setattr("dmsweb.backup.databases.dump_databases", Mock(side_effect=OSError))
     with pytest.raises(OSError):
         site_data._save(str(folder))

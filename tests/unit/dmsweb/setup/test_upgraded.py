@@ -45,7 +45,7 @@ def told(home: Home, after: timedelta = timedelta()) -> list[str]:
     return [check.detail for check in check_upgrade_steps(home)]
 
 
-def test_each_sign_has_a_step_and_each_release_its_migration() -> None:
+def test_each_upgrade_condition_has_a_step_and_each_release_its_migration() -> None:
     assert {step.sign for step in load_upgrade_steps()} - {""} == SIGNS.keys()
     assert {step.release for step in load_upgrade_steps()} == FIRST_MISSING_MIGRATION.keys()
     assert {FIRST, *FIRST_MISSING_MIGRATION.values()} <= {
@@ -57,7 +57,7 @@ def test_a_new_site_gets_no_steps(home: Home) -> None:
     assert told(home) == []
 
 
-def test_it_names_the_deployments_that_need_a_step(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upgrade_steps_name_the_affected_deployments(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DMS_QUEUE_MAX", "10")
     upgrade(FIRST_MISSING_MIGRATION["0.1"])
     summary, *found = told(home)
@@ -78,7 +78,7 @@ def test_the_steps_of_earlier_releases_do_not_apply(home: Home) -> None:
     assert summary.startswith("from release 0.3 on ")
 
 
-def test_the_steps_go_after_a_while(home: Home) -> None:
+def test_upgrade_steps_are_hidden_after_a_while(home: Home) -> None:
     upgrade(FIRST_MISSING_MIGRATION["0.2"])
     assert told(home)
     assert told(home, after=SHOWN_FOR) == []
@@ -89,7 +89,7 @@ def test_a_move_to_another_database_is_no_upgrade(home: Home) -> None:
     assert told(home) == []
 
 
-def test_each_start_looks_again(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upgrade_steps_are_reevaluated_at_each_start(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DMS_QUEUE_MAX", "10")
     upgrade(FIRST_MISSING_MIGRATION["0.1"])
     assert "DMS_QUEUE_MAX" in str(told(home))

@@ -33,7 +33,7 @@ def run(people, settings, tmp_path, monkeypatch):
     return tmp_path / "run"
 
 
-def test_pages_status_metrics_and_notices_say_how_late_a_living_worker_is(run, admin_client, settings):
+def test_worker_delay_is_shown_on_pages_status_metrics_and_notices(run, admin_client, settings):
     with try_lock_file(run / delay.NODE_LOCK):
         page = admin_client.get("/").text
         assert "The site is 5 min" in page and "No worker runs" not in page

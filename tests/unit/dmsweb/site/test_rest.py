@@ -42,14 +42,12 @@ def list_awake_sweeps(node: machine.Node) -> set[str]:
     return {name for name, subjects in SUBJECTS.items() if subjects & present}
 
 
-def test_subjects_belong_to_entries_of_the_schedule():
+def test_every_sweep_subject_belongs_to_a_beat_schedule_entry():
     assert SUBJECTS.keys() <= BEAT_SCHEDULE.keys()
     assert set().union(*SUBJECTS.values()) == set(Subject)
 
 
-def test_history_is_no_subject_and_each_open_row_wakes_its_sweeps(
-    people, tmp_path, django_assert_num_queries
-):
+def test_only_open_rows_wake_their_sweeps(people, tmp_path, django_assert_num_queries):
     with sealed(tmp_path):
         rows_of_every_kind(people)
     now, hour, alice = timezone.now(), timedelta(hours=1), people.identity("alice")
@@ -113,7 +111,7 @@ def test_idle_node_keeps_looking_for_uploaded_folders(people):
 
 
 @pytest.mark.sqlite  # another database has another planner
-def test_subjects_are_found_without_reading_finished_work(db):
+def test_sweep_subjects_are_found_by_index_without_scanning_finished_work(db):
     plan = _build_query().explain()
     indexes = (
         "deployment_in_status",
@@ -127,7 +125,7 @@ def test_subjects_are_found_without_reading_finished_work(db):
 
 
 @pytest.mark.parametrize(("pause_s", "late"), [(None, False), (100, False), (5, True)])
-def test_resting_queue_is_not_late(settings, tmp_path, pause_s, late):
+def test_idle_queue_is_not_reported_as_late(settings, tmp_path, pause_s, late):
     settings.DMS_HOME = Home(tmp_path)
     headers = {SENT_HEADER: time.time() - 60, PAUSE_HEADER: pause_s}
     request = SimpleNamespace(delivery_info={"routing_key": "orchestrator"}, headers=headers)
@@ -136,7 +134,7 @@ def test_resting_queue_is_not_late(settings, tmp_path, pause_s, late):
         assert bool(delay.read_periodic_delay_s(tmp_path / "run")) == late
 
 
-def test_first_guest_after_a_rest_gets_a_fresh_look_at_the_firewall(people, settings):
+def test_firewall_is_rechecked_for_the_first_guest_after_an_idle_period(people, settings):
     settings.FIREWALL = True
     executor, clock = Mock(), Mock(return_value=0.0)
     executor.firewall.reconcile.return_value = FirewallFindings(False, ())

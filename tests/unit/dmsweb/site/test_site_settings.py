@@ -78,7 +78,7 @@ def smtp(settings):
         server.shutdown()
 
 
-def test_the_stored_address_and_domain_count_at_once(people):
+def test_stored_address_and_domain_take_effect_at_once(people):
     ask(people, address="HTTPS://DMS.example.org:443/", apps_domain="*.Apps.example.org", name="physics-lab")
     assert list_advertised_addresses() == ["https://dms.example.org"]
     assert ask(people, "/dms/user/invite")["Link"].startswith("https://dms.example.org/invited/")
@@ -116,7 +116,7 @@ def test_one_wrong_value_changes_nothing_and_is_named(people, name, text):
     st.sampled_from(["", "https://", "http://["]),
     st.text("aZ1.-:/*@]%=ü ", max_size=12),
 )
-def test_a_checked_value_passes_its_check_unchanged(name, start, text):
+def test_setting_validation_is_idempotent(name, start, text):
     try:
         usual = validate_site_setting(name, start + text, 255)
     except Refusal:
@@ -124,7 +124,7 @@ def test_a_checked_value_passes_its_check_unchanged(name, start, text):
     assert validate_site_setting(name, usual, 255) == usual
 
 
-def test_the_environment_wins_and_is_read_only(people, settings, monkeypatch):
+def test_environment_overrides_stored_settings_and_makes_them_read_only(people, settings, monkeypatch):
     ask(people, address="https://stored.example.org", mail_host="stored.example.org", mail_password=PASSWORD)
     for variable, name, value in (
         ("DMS_PUBLIC_URL", "DMS_PUBLIC_URL", "http://given.example.org"),
@@ -146,7 +146,7 @@ def test_the_environment_wins_and_is_read_only(people, settings, monkeypatch):
     assert "From the environment: <code>DMS_PUBLIC_URL</code>" in page.text
 
 
-def test_the_address_from_which_a_change_comes_stays_open(people):
+def test_host_name_used_for_a_change_stays_allowed(people):
     ask(people, address="https://right.example.org")
     for wrong in ("one", "two"):
         ask(people, address=f"https://{wrong}.example.org", through="right.example.org:443")
@@ -155,13 +155,13 @@ def test_the_address_from_which_a_change_comes_stays_open(people):
     assert load_public_names().hosts == ["two.example.org"]
 
 
-def test_a_domain_cannot_make_a_service_of_the_dashboard(people):
+def test_apps_domain_that_would_shadow_the_dashboard_is_refused(people):
     with pytest.raises(Refusal, match="would become the name of a service"):
         ask(people, apps_domain="example.org", through="dms.example.org")
     ask(people, apps_domain="example.org", address="https://dms.example.org", through="dms.example.org")
 
 
-def test_the_capability_alone_does_not_let_somebody_change_logins(people):
+def test_only_an_administrator_can_change_login_settings(people):
     ask(people, "/dms/role/set", Name="setter", Capabilities=["/dms/site"])
     ask(people, "/dms/user/role", Name="bob", Role="setter")
     assert ask(people, GET, "bob")["name"]
@@ -169,7 +169,7 @@ def test_the_capability_alone_does_not_let_somebody_change_logins(people):
         ask(people, SET, "bob", login_groups="*=admin")
 
 
-def test_passwords_are_sealed_and_never_shown_and_changes_are_audited(people):
+def test_passwords_are_encrypted_and_hidden_and_changes_are_audited(people):
     secrets = {name: PASSWORD for name, one in SETTINGS.items() if one.secret}
     answer = ask(people, mail_host="smtp.example.org", **secrets)
     row, client = SiteSettings.objects.get(), people.client("alice")
@@ -225,7 +225,7 @@ def test_people_log_in_through_the_stored_provider(people):
     assert Client().post("/account/oidc/oidc/login/").status_code == 404
 
 
-def test_an_address_at_which_nothing_listens_is_said_to_fail(people, monkeypatch):
+def test_address_where_nothing_listens_fails_its_test(people, monkeypatch):
     monkeypatch.setenv("DMS_BIND", "127.0.0.1")
     found = saved(people, "address", address=f"http://127.0.0.1:{free_port()}")
     assert (found.level, "listens only on 127.0.0.1" in found.remedy) == ("danger", True)
@@ -234,7 +234,7 @@ def test_an_address_at_which_nothing_listens_is_said_to_fail(people, monkeypatch
 @pytest.mark.parametrize(
     ("wildcard", "level"), [("", "danger"), ("192.0.2.9", "warning"), ("192.0.2.1", "success")]
 )
-def test_names_below_the_domain_have_to_lead_to_the_site(people, monkeypatch, wildcard, level):
+def test_apps_domain_test_requires_subdomains_to_reach_the_site(people, monkeypatch, wildcard, level):
     def looked_up(name, port):
         if found := wildcard if name.endswith(".apps.example.org") else "192.0.2.1":
             return [(socket.AF_INET, 0, 0, "", (found, 0))]
@@ -245,7 +245,7 @@ def test_names_below_the_domain_have_to_lead_to_the_site(people, monkeypatch, wi
     assert saved(people, "domain", apps_domain="apps.example.org").level == level
 
 
-def test_the_first_run_is_offered_until_the_site_works_and_never_forced(people):
+def test_setup_wizard_is_offered_until_the_site_works_and_never_forced(people):
     client = people.client("alice")
     Onboarding.objects.all().delete()
     home = client.get("/")
@@ -272,7 +272,7 @@ def test_the_first_run_is_offered_until_the_site_works_and_never_forced(people):
         ([], ""),
     ],
 )
-def test_addresses_are_only_here_if_all_are_loopback(addresses, host):
+def test_addresses_count_as_local_only_if_all_are_loopback(addresses, host):
     assert find_loopback_only_host(addresses) == host
 
 
@@ -284,7 +284,7 @@ def test_addresses_are_only_here_if_all_are_loopback(addresses, host):
         ("/nodes/invite/", {}),
     ],
 )
-def test_an_invitation_to_this_machine_says_so(people, monkeypatch, path, form):
+def test_invitation_with_a_loopback_address_shows_a_warning(people, monkeypatch, path, form):
     monkeypatch.setenv("DATABASE_URL", "postgresql://dms:secret@db.example.org/dms")
     monkeypatch.setenv("DMS_WORKER_REDIS_URL", "redis://:secret@db.example.org")
     client = people.client("alice")

@@ -170,7 +170,7 @@ def refusal_of(people, allocation, name, **payload):
     return caught.value
 
 
-async def test_the_door_refuses_by_name(people, source):
+async def test_invalid_exec_requests_are_refused_with_specific_errors(people, source):
     def check():
         allocation = running(people)
         assert refusal_of(people, allocation, "charlie").status == 404
@@ -189,7 +189,7 @@ async def test_the_door_refuses_by_name(people, source):
     await sync_to_async(check)()
 
 
-async def test_sessions_are_counted(people, source, numbers):
+async def test_exec_sessions_are_limited_per_user_and_site(people, source, numbers):
     def check():
         numbers(exec_sessions_per_user_max=2, exec_sessions_max=4)
         mine, other = running(people), running(people, "charlie")
@@ -205,7 +205,7 @@ async def test_sessions_are_counted(people, source, numbers):
     await sync_to_async(check)()
 
 
-async def test_a_ticket_lets_in_once_in_time_and_only_its_owner(people, session):
+async def test_exec_ticket_works_once_before_expiry_and_only_for_its_owner(people, session):
     answer = await sync_to_async(ask)(people, session.allocation)
     path = f"/ws/exec/{answer.ticket}/"
     assert not await socket(path).connect()
@@ -230,7 +230,7 @@ async def test_a_ticket_lets_in_once_in_time_and_only_its_owner(people, session)
 
 
 @pytest.mark.parametrize("forever", [True, False])
-async def test_an_api_token_opens_it_too_until_it_is_revoked(people, session, numbers, forever):
+async def test_api_token_opens_an_exec_socket_until_it_is_revoked(people, session, numbers, forever):
     numbers(exec_recheck_s=0.05)
     token = await sync_to_async(create_api_token)(people.bob)
     if forever:
@@ -244,7 +244,7 @@ async def test_an_api_token_opens_it_too_until_it_is_revoked(people, session, nu
     assert (await heard(opened))["error"]["type"].endswith("logged_out")
 
 
-async def test_bytes_go_both_ways_and_the_end_is_written_down(people, session, source):
+async def test_input_and_output_are_relayed_and_the_exit_is_recorded(people, session, source):
     opened, played = await session.begin(TTY=False, Rows=30, Columns=90, User="")
     command = source.opened[-1].command
     assert (command.argv, command.rows, command.columns) == (("sh", "-c", "echo 'a\nb'"), 30, 90)
@@ -288,7 +288,7 @@ async def test_bytes_go_both_ways_and_the_end_is_written_down(people, session, s
 
 
 @pytest.mark.parametrize("before", [[], ["sh", "-c", 'cd -- "$0" && exec "$@"', "/work"]])
-async def test_only_the_command_gets_the_values_of_its_variables(people, session, source, before):
+async def test_variable_values_reach_the_command_but_not_the_audit_log(people, session, source, before):
     words = [*before, "env", "PGPASSWORD=hunter2", "B=sealed:hunter2=", "psql", "a=b"]
     await sync_to_async(ask)(people, session.allocation, Command=words)  # a ticket that nobody uses
     opened, played = await session.begin(Command=words)
@@ -307,7 +307,7 @@ async def test_only_the_command_gets_the_values_of_its_variables(people, session
     await sync_to_async(rows)()
 
 
-async def test_nonsense_is_answered_and_goes_on(session):
+async def test_invalid_message_gets_a_warning_and_the_session_continues(session):
     opened, played = await session.begin()
     nonsense: object
     for nonsense in ({}, [], {"resize": [0, 5]}, {"resize": "x"}, {"resize": [1]}):
@@ -319,7 +319,7 @@ async def test_nonsense_is_answered_and_goes_on(session):
     assert await heard(opened) == {"exit": 3, "reason": ""}
 
 
-async def test_no_more_is_sent_than_a_browser_has_shown(session):
+async def test_output_pauses_until_the_browser_acknowledges_it(session):
     opened, played = await session.begin("?window=4096")
     for _ in range(20):
         played.output.put(("stdout", b"x" * 1_000))
@@ -336,7 +336,7 @@ async def test_no_more_is_sent_than_a_browser_has_shown(session):
 
 
 @pytest.mark.parametrize(("tty", "outcome"), [(True, "allowed"), (False, "failed")])
-async def test_leaving_ends_the_command_and_is_no_failure_of_a_terminal(session, tty, outcome):
+async def test_disconnect_ends_the_command_and_is_not_a_failure_for_a_terminal(session, tty, outcome):
     opened, played = await session.begin(TTY=tty)
     await opened.disconnect()
     assert played.closed.is_set()
@@ -346,7 +346,7 @@ async def test_leaving_ends_the_command_and_is_no_failure_of_a_terminal(session,
     assert entry.outcome == outcome
 
 
-async def test_leaving_while_it_is_being_begun_ends_it_too(people, session, source, monkeypatch):
+async def test_disconnect_during_startup_ends_the_command(people, session, source, monkeypatch):
     begun, go_on = threading.Event(), threading.Event()
     opening = source.open
 
@@ -368,7 +368,7 @@ async def test_leaving_while_it_is_being_begun_ends_it_too(people, session, sour
     assert (await ExecSession.objects.aget()).reason == "closed"
 
 
-async def test_the_sites_stop_is_told_apart(session):
+async def test_site_shutdown_is_recorded_as_the_end_reason(session):
     opened, played = await session.begin()
     await opened.send_input({"type": "websocket.disconnect", "code": 1012})
     await opened.wait(PATIENCE_S)
@@ -423,7 +423,7 @@ async def written_down():
         (restart, "allocation_ended"),
     ],
 )
-async def test_it_ends_with_what_it_rests_on(people, session, numbers, act, word):
+async def test_session_ends_when_its_login_or_right_ends(people, session, numbers, act, word):
     numbers(exec_recheck_s=0.05)
     opened, played = await session.begin()
     await sync_to_async(act)(people, session.client)
@@ -434,14 +434,14 @@ async def test_it_ends_with_what_it_rests_on(people, session, numbers, act, word
     assert row.reason == word
 
 
-async def test_silence_ends_it(session, numbers):
+async def test_idle_session_times_out(session, numbers):
     numbers(exec_recheck_s=0.05, exec_idle_s=0.1)
     opened, played = await session.begin()
     assert (await heard(opened))["error"]["type"].endswith("idle")
     assert await asyncio.to_thread(played.closed.wait, PATIENCE_S)
 
 
-async def test_an_empty_input_is_no_use_of_the_deployment(session, monkeypatch):
+async def test_empty_input_does_not_count_as_use_of_the_deployment(session, monkeypatch):
     opened, _ = await session.begin()
     uses = []
     monkeypatch.setattr(door_of_sockets, "METER", SimpleNamespace(use=uses.append))
@@ -451,7 +451,7 @@ async def test_an_empty_input_is_no_use_of_the_deployment(session, monkeypatch):
     await opened.disconnect()
 
 
-async def test_an_end_with_the_allocation_says_so(session, source, monkeypatch):
+async def test_session_reports_when_its_allocation_ended(session, source, monkeypatch):
     opened, played = await session.begin()
     monkeypatch.setattr(played, "wait", lambda: 137)
     source.alive = False
@@ -459,7 +459,7 @@ async def test_an_end_with_the_allocation_says_so(session, source, monkeypatch):
     assert await heard(opened) == {"exit": 137, "reason": "allocation_ended"}
 
 
-async def test_what_cannot_be_opened_says_why(people, session, source):
+async def test_failure_to_open_a_session_reports_the_reason(people, session, source):
     source.fault = OpenFailedError("gone", "its container does not run")
     answer = await sync_to_async(ask)(people, session.allocation)
     opened = socket(f"/ws/exec/{answer.ticket}/", client=session.client)
@@ -503,7 +503,7 @@ async def test_sessions_of_a_dead_process_are_ended_and_old_ones_forgotten(
         ({"execution_id": "x-2"}, "it restarts"),
     ],
 )
-async def test_ssh_is_told_why_its_command_was_killed(session, monkeypatch, changes, reason):
+async def test_ssh_client_gets_the_reason_its_command_was_killed(session, monkeypatch, changes, reason):
     opened, played = await session.begin(Command=SSH)
     if changes:
         await Allocation.objects.aupdate(**changes)
@@ -535,7 +535,7 @@ def expire_token(people, client):
     ("act", "killed"),
     [(withdraw, True), (deactivate, True), (revoke_token, True), (expire_token, False), (restart, False)],
 )
-async def test_revocation_ends_what_closed_ssh_sessions_left(people, session, source, act, killed):
+async def test_revocation_kills_processes_left_by_closed_ssh_sessions(people, session, source, act, killed):
     token = await sync_to_async(create_api_token)(people.bob, "laptop")
     for _ in range(2):
         answer = await sync_to_async(ask)(people, session.allocation, Command=SSH)

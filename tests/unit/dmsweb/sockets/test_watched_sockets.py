@@ -54,7 +54,7 @@ async def closed(socket):
 
 
 @pytest.mark.parametrize("how", ["disabled", "password", "logout"])
-async def test_a_login_that_ends_ends_its_sockets(people, announced, how):
+async def test_ending_a_login_closes_its_sockets(people, announced, how):
     client = await sync_to_async(people.client)("bob")
     other = await sync_to_async(people.client)("charlie")
     socket, stranger = by_cookie(client), by_cookie(other)
@@ -75,7 +75,7 @@ async def test_a_login_that_ends_ends_its_sockets(people, announced, how):
 
 
 @pytest.mark.parametrize("path", ["/logout/", "/account/logins/"])
-def test_an_ended_login_is_gone_when_that_is_announced(people, monkeypatch, path):
+def test_login_is_deleted_before_its_end_is_announced(people, monkeypatch, path):
     client, other = Client(), Client()
     for one in (client, other):
         one.post("/login/", {"username": "bob", "password": PASSWORD})
@@ -102,7 +102,7 @@ async def test_a_revoked_token_ends_its_socket_and_no_other(people, announced):
     await two.disconnect()
 
 
-async def test_what_a_role_no_longer_shows_is_left(people, announced):
+async def test_role_change_unsubscribes_groups_that_are_no_longer_permitted(people, announced):
     deployment = await sync_to_async(people.deploy)("bob")
     await sync_to_async(assign_role)(people.charlie, "operator")
     announced.clear()
@@ -121,7 +121,7 @@ async def test_what_a_role_no_longer_shows_is_left(people, announced):
     await socket.disconnect()
 
 
-async def test_a_narrowed_token_hears_of_its_deployment_alone(people):
+async def test_deployment_bound_token_subscribes_only_to_its_deployment(people):
     one = await sync_to_async(people.deploy)("bob")
     other = await sync_to_async(people.deploy)("bob")
     text = await sync_to_async(create_api_token)(people.bob, "one", deployment=one.pk)
@@ -134,7 +134,7 @@ async def test_a_narrowed_token_hears_of_its_deployment_alone(people):
     await socket.disconnect()
 
 
-def test_settling_waits_until_all_is_published():
+def test_flush_waits_until_everything_is_published():
     import threading
 
     sent: list[str] = []
@@ -153,7 +153,7 @@ def test_settling_waits_until_all_is_published():
     assert sorted(sent) == ["a", "b"]
 
 
-async def test_a_lost_message_is_found_by_looking_again(people, monkeypatch):
+async def test_periodic_recheck_closes_the_socket_if_the_notification_was_lost(people, monkeypatch):
     from dataclasses import replace
 
     from dmsweb.sockets import watch as watched

@@ -30,7 +30,7 @@ def sides(chosen):
 
 
 @given(SIDES)
-def test_a_partition_cuts_between_sides_and_nowhere_else(chosen):
+def test_partition_cuts_only_links_between_its_sides(chosen):
     named = [side for side in sides(chosen) if side]
     text = " | ".join(", ".join(side) for side in named)
     if len(named) < 2:
@@ -55,13 +55,13 @@ def test_a_partition_cuts_between_sides_and_nowhere_else(chosen):
         ("site1|site9", "no site 'site9'"),
     ],
 )
-def test_what_is_no_partition_is_refused(text, says):
+def test_invalid_partition_is_refused_with_a_hint(text, says):
     with pytest.raises(Refusal, match=says) as refused:
         parse_partition(text, NAMES)
     assert refused.value.hint
 
 
-def test_a_link_or_all_links_of_a_site():
+def test_link_option_selects_one_link_or_all_links_of_a_site():
     assert parse_link_pairs("site2-site1", NAMES) == {("site1", "site2")}
     assert parse_link_pairs("site3", NAMES) == {make_pair("site3", name) for name in NAMES if name != "site3"}
     for text in ("site1-site1", "site1-site2-site3", "", "-", "site1-other"):
@@ -72,7 +72,7 @@ def test_a_link_or_all_links_of_a_site():
 @given(
     LINKS, st.dictionaries(st.sampled_from(sorted(list_all_pairs(NAMES))), st.floats(0.5, 9000), max_size=9)
 )
-def test_rules_are_both_ways_and_nothing_more(cut, slow):
+def test_link_rules_apply_in_both_directions_and_only_to_chosen_pairs(cut, slow):
     links = LinkConditions().with_cuts(cut)
     for link, delay in slow.items():
         links = links.with_delay([link], delay)

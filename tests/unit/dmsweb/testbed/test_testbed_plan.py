@@ -30,7 +30,7 @@ NETWORK = st.integers(0, 2**14 - 1).map(
 
 
 @given(FOLDERS, NETWORK, st.integers(1, SITES_MAX), st.integers(0, WORKERS_MAX))
-def test_everything_is_called_and_addressed_once(folder, network, count, further):
+def test_machine_names_and_addresses_are_unique(folder, network, count, further):
     plan = BedLayout(folder, count, network, further)
     assert [site.name for site in plan.sites] == [f"site{number}" for number in range(1, count + 1)]
     assert [one.name for one in plan.workers] == [f"worker{number}" for number in range(1, further + 1)]
@@ -47,13 +47,13 @@ def test_everything_is_called_and_addressed_once(folder, network, count, further
 
 
 @given(FOLDERS, FOLDERS)
-def test_names_follow_from_the_folder(one, other):
+def test_name_prefix_is_derived_from_the_folder(one, other):
     assert BedLayout(one, 3).prefix == BedLayout(one, 5).prefix
     assert (BedLayout(one, 3).prefix == BedLayout(other, 3).prefix) is (one == other)
 
 
 @given(FOLDERS, NETWORK)
-def test_names_are_as_short_as_the_kernel_wants_them(folder, network):
+def test_names_fit_kernel_length_limits(folder, network):
     plan = BedLayout(folder, SITES_MAX, network, WORKERS_MAX)
     assert len(plan.link) <= 15
     assert all(len(one.name) <= 15 for one in plan.machines)
@@ -84,7 +84,7 @@ def test_a_nat_is_a_cone_unless_its_kind_is_named() -> None:
 @pytest.mark.parametrize(
     ("text", "words"), [("site4", "site1 to site3"), ("site1=full", "cone or symmetric")]
 )
-def test_a_wrong_nat_is_refused_with_what_would_be_right(text: str, words: str) -> None:
+def test_invalid_nat_option_is_refused_with_the_valid_values(text: str, words: str) -> None:
     with pytest.raises(ValueError, match=words):
         parse_nat_options([text], 3)
 

@@ -56,7 +56,7 @@ def received(relay: Relay, outside: socket.socket, clock: Clock) -> list[tuple[f
         clock.now += wait
 
 
-def test_each_way_has_its_own_delay_and_its_order(line, clock):
+def test_each_direction_has_its_own_delay_and_keeps_packet_order(line, clock):
     relay, outside = line
     relay.set_delays(b'{"10.64.0.1 10.64.0.2": 80, "10.64.0.2 10.64.0.1": 20.5}')
     for number in range(10):
@@ -72,7 +72,7 @@ def test_each_way_has_its_own_delay_and_its_order(line, clock):
     assert [at for at, _ in found] == pytest.approx([delay for delay, _ in expected for _ in range(10)])
 
 
-def test_what_is_told_later_counts_from_then_on(line, clock):
+def test_changed_delay_applies_to_later_packets(line, clock):
     relay, outside = line
     relay.set_delays(b'{"10.64.0.1 10.64.0.2": 10000}')
     relay.set_delays(b"{}")
@@ -81,7 +81,7 @@ def test_what_is_told_later_counts_from_then_on(line, clock):
     assert received(relay, outside, clock) == [(0.0, b"now")]
 
 
-def test_a_full_queue_loses_what_is_too_much(line, clock, monkeypatch):
+def test_full_queue_drops_excess_packets(line, clock, monkeypatch):
     small = replace(NUMBERS, testbed_relay_max_bytes=100)
     monkeypatch.setattr("dmsweb.testbed.relay.NUMBERS", small)
     relay, outside = line

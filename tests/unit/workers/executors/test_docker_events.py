@@ -32,7 +32,7 @@ class Restarting:
         return response
 
 
-def test_the_next_engine_reports_the_ends_that_the_one_before_could_not_explain() -> None:
+def test_next_engine_client_reports_exits_the_previous_one_could_not_classify() -> None:
     stop, told = threading.Event(), list[str]()
     listed = iter([["early"], ["early", "late"]])
 

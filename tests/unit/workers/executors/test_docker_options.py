@@ -130,14 +130,14 @@ def test_options_that_reach_the_machine_need_their_allowance(
         ('security_opt: ["apparmor:unconfined"]', [], []),
     ],
 )
-def test_with_default_rights_a_container_goes_without_only_what_it_names(
+def test_with_default_rights_only_the_listed_capabilities_are_dropped(
     option: str, dropped: list[str], security: list[str]
 ) -> None:
     document = made(option, default_rights=True)
     assert (document["CapDrop"], document["SecurityOpt"]) == (dropped, security)
 
 
-def test_a_kept_container_serves_no_attempt_with_other_rights() -> None:
+def test_kept_container_is_not_reused_with_different_rights() -> None:
     assert fingerprint_container(request(default_rights=True)) != fingerprint_container(request())
 
 
@@ -156,12 +156,12 @@ def test_one_device_can_be_allowed_alone() -> None:
     assert [device["PathOnHost"] for device in config["Devices"]] == ["/dev/dri"]
 
 
-def test_a_link_is_a_name_that_only_this_container_knows() -> None:
+def test_link_becomes_an_alias_visible_only_to_this_container() -> None:
     network = made('links: ["db:mysql"]')["NetworkingConfig"]["EndpointsConfig"][AROUND.network]
     assert network["Links"] == ["db:mysql", "db:mysql.internal"]
 
 
-def test_labels_never_hide_a_container_from_its_site() -> None:
+def test_user_labels_cannot_override_site_labels() -> None:
     labels = made("labels: {traefik.enable: true, empty: }")["Labels"]
     assert (labels["traefik.enable"], labels["empty"]) == ("true", "")
     assert made('labels: ["a=b=c"]')["Labels"]["a"] == "b=c"
@@ -183,7 +183,7 @@ def test_labels_never_hide_a_container_from_its_site() -> None:
         ("oom_score_adj: 2000", "-1000 to 1000"),
     ],
 )
-def test_a_wrong_option_is_named(option: str, word: str) -> None:
+def test_invalid_option_is_named_in_the_error(option: str, word: str) -> None:
     result = parse_ensemble(TEXT.format(option=option))
     assert result.ensemble is None
     assert [word in error.message for error in result.errors] == [True]
@@ -213,7 +213,9 @@ def test_a_wrong_option_is_named(option: str, word: str) -> None:
         ),
     ],
 )
-def test_the_check_of_an_image(config: dict[str, Any], expected: dict[str, Any] | None) -> None:
+def test_image_healthcheck_is_converted_to_a_dms_health_check(
+    config: dict[str, Any], expected: dict[str, Any] | None
+) -> None:
     found = parse_image_healthcheck(config)
     assert found == (expected and {"type": "command", "on_unhealthy": "keep"} | expected)
     document = container.build_container_document(request(), AROUND, check=found)

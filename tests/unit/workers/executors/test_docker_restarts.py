@@ -34,7 +34,7 @@ def at(seconds: float) -> datetime:
     ("started", "ended", "expected"),
     [(-100, -1, True), (-100, 60, True), (-100, 61, False), (0, 1, False), (5, 6, False)],
 )
-def test_it_ran_before_the_engine_began(started: float, ended: float, expected: bool) -> None:
+def test_run_that_spans_the_engine_start_is_detected(started: float, ended: float, expected: bool) -> None:
     assert spans_engine_start(BEGAN, at(started), at(ended)) is expected
 
 
@@ -50,16 +50,18 @@ def test_it_ran_before_the_engine_began(started: float, ended: float, expected: 
         (-100, -50, False),
     ],
 )
-def test_it_ended_shortly_before_the_engine_began(booted: float, ended: float, expected: bool) -> None:
+def test_exit_shortly_before_the_engine_start_counts_as_shutdown(
+    booted: float, ended: float, expected: bool
+) -> None:
     assert was_stopped_by_shutdown(BEGAN, at(booted), at(ended), killed=False) is expected
 
 
 @pytest.mark.parametrize(("ended", "expected"), [(-31, True), (-599, True), (-601, False)])
-def test_what_a_signal_ended_may_have_ended_longer_before(ended: float, expected: bool) -> None:
+def test_exit_by_signal_counts_as_shutdown_over_a_longer_window(ended: float, expected: bool) -> None:
     assert was_stopped_by_shutdown(BEGAN, at(-9_000), at(ended), killed=True) is expected
 
 
-def test_an_engine_that_takes_no_connections_any_more_is_asked_later(tmp_path: Path) -> None:
+def test_engine_that_refuses_connections_gives_a_transient_error(tmp_path: Path) -> None:
     path = str(tmp_path / "s")
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(path)
@@ -70,7 +72,7 @@ def test_an_engine_that_takes_no_connections_any_more_is_asked_later(tmp_path: P
     assert fault.value.transient
 
 
-def test_behind_a_service_manager_the_first_pid_file_that_exists_names_the_engine(
+def test_under_a_service_manager_the_first_existing_pid_file_identifies_the_engine(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "machine.pid").write_text("1")
@@ -82,7 +84,7 @@ def test_behind_a_service_manager_the_first_pid_file_that_exists_names_the_engin
     assert began and abs(began - read_process_start_time(psutil.Process(1))) < timedelta(seconds=0.01)
 
 
-def test_the_start_of_a_process_is_known_to_a_tick_of_the_clock() -> None:
+def test_process_start_time_is_accurate_to_a_clock_tick() -> None:
     before = datetime.now(UTC)
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
         started = read_process_start_time(psutil.Process(process.pid))

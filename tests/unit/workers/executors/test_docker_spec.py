@@ -40,7 +40,7 @@ def request(**changes: Any) -> ExecutionRequest:
     return ExecutionRequest(**(values | changes))
 
 
-def test_ports_mounts_and_limits() -> None:
+def test_container_config_has_the_requested_ports_mounts_and_limits() -> None:
     ports = (PortBinding(20000, 80), PortBinding(20001, 80), PortBinding(20000, 53, "udp"))
     mounts = (Mount(Path("/v/data"), "/data", True),)
     document = container.build_container_document(
@@ -60,7 +60,7 @@ def test_ports_mounts_and_limits() -> None:
 
 
 @given(cpu=st.integers(0, 10_000), ram=st.integers(0, 1 << 40))
-def test_no_request_is_without_limits(cpu: int, ram: int) -> None:
+def test_every_container_gets_resource_limits_and_no_privileges(cpu: int, ram: int) -> None:
     config = container.build_container_document(request(cpu_centicores=cpu, ram_bytes=ram), AROUND)[
         "HostConfig"
     ]
@@ -69,7 +69,7 @@ def test_no_request_is_without_limits(cpu: int, ram: int) -> None:
     assert not {"Privileged", "PidMode", "IpcMode", "CapAdd", "Devices"} & set(config)
 
 
-def test_the_kernel_ends_first_who_may_go_furthest_over() -> None:
+def test_oom_score_grows_with_the_allowed_memory_overcommit() -> None:
     total = 8 << 30
     assert container.compute_oom_score(1 << 30, 1 << 30, total) == 200
     assert container.compute_oom_score(1 << 30, 4 << 30, total) == 875
@@ -77,7 +77,7 @@ def test_the_kernel_ends_first_who_may_go_furthest_over() -> None:
     assert container.compute_oom_score(1 << 30, 4 << 30, 0) == 200
 
 
-def test_what_only_the_owner_can_enable_needs_the_allowance() -> None:
+def test_privileged_options_require_an_allowance() -> None:
     asked = {
         "image": "app",
         "privileged": True,
@@ -111,7 +111,7 @@ def test_what_only_the_owner_can_enable_needs_the_allowance() -> None:
         ({}, {"Entrypoint": None, "Cmd": None}, []),
     ],
 )
-def test_the_command_line_follows_the_engines_rule(
+def test_entrypoint_and_cmd_combine_as_in_docker(
     params: dict[str, Any], image: dict[str, Any], line: list[str]
 ) -> None:
     assert container.resolve_command_line(Workload.from_params(params), image) == line
@@ -127,7 +127,7 @@ def gpu(vendor: str, **fields: Any) -> dict[str, Any]:
     return {"vendor": vendor, "index": 0, "uuid": "", "pci_address": ""} | fields
 
 
-def test_gpus_by_vendor() -> None:
+def test_gpu_options_depend_on_the_vendor() -> None:
     nodes = {"0000:03:00.0": ["/dev/dri/card1", "/dev/dri/renderD129"], "": []}
 
     def options(*gpus: dict[str, Any]) -> dict[str, Any]:
@@ -165,11 +165,13 @@ def test_gpus_by_vendor() -> None:
         (255, False, "", Cause.EXIT_CODE),
     ],
 )
-def test_causes(code: int, oom: bool, error: str, cause: Cause) -> None:
+def test_exit_is_classified_by_code_oom_flag_and_error(
+    code: int, oom: bool, error: str, cause: Cause
+) -> None:
     assert state.classify_exit(code, oom=oom, error=error, memory_bytes=1)[0] is cause
 
 
-def test_times_and_states_of_an_inspection() -> None:
+def test_inspect_result_is_parsed_into_state_and_times() -> None:
     document = {
         "State": {
             "Status": "exited",

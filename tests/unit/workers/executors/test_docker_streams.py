@@ -27,19 +27,21 @@ def framed(stream: int, payload: bytes) -> bytes:
 
 
 @given(st.lists(st.tuples(st.sampled_from([1, 2]), st.binary(min_size=1, max_size=40))), st.data())
-def test_frames_survive_any_cut(parts: list[tuple[int, bytes]], data: st.DataObject) -> None:
+def test_log_frames_decode_however_the_stream_is_split(
+    parts: list[tuple[int, bytes]], data: st.DataObject
+) -> None:
     body = b"".join(framed(stream, payload) for stream, payload in parts)
     cuts = sorted(data.draw(st.lists(st.integers(0, len(body)), max_size=8)))
     chunks = [body[a:b] for a, b in zip([0, *cuts], [*cuts, len(body)], strict=True)]
     assert list(iter_frames(chunks)) == parts
 
 
-def test_the_last_words_of_a_broken_stream_are_kept() -> None:
+def test_partial_last_frame_of_a_broken_stream_is_kept() -> None:
     body = framed(1, b"whole") + framed(2, b"cut off here")[:-4]
     assert list(iter_frames([body])) == [(1, b"whole"), (2, b"cut off ")]
 
 
-def test_items_that_wait_come_together_and_before_the_fault() -> None:
+def test_queued_items_are_batched_and_delivered_before_the_error() -> None:
     many = threading.Event()
 
     def items() -> Iterator[int]:
@@ -62,7 +64,7 @@ def event(layer: str, status: str, current: int = 0, total: int = 0) -> dict[str
     return {"id": layer, "status": status, "progressDetail": {"current": current, "total": total}}
 
 
-def test_progress_rises_from_layer_to_layer() -> None:
+def test_pull_progress_rises_across_layers() -> None:
     seen = PullProgress()
     told = [
         seen.feed(event(*parts))
@@ -81,7 +83,7 @@ def test_progress_rises_from_layer_to_layer() -> None:
     assert told == [None, None, None, 20, 40, None, 45, 50, 100]
 
 
-def test_retrying_ends_when_the_layer_goes_on() -> None:
+def test_retrying_flag_clears_when_the_layer_download_resumes() -> None:
     seen = PullProgress()
     for status, retrying in (
         ("Pulling fs layer", False),
@@ -131,7 +133,7 @@ def test_progress_never_falls_nor_leaves_its_range(events: list[dict[str, Any]])
         ("write /var/lib/docker/tmp: no space left on device", Cause.START_FAILED),
     ],
 )
-def test_failures_by_name(text: str, cause: Cause) -> None:
+def test_pull_errors_are_classified_by_cause(text: str, cause: Cause) -> None:
     error = build_pull_error("x:9", text)
     assert error.cause is cause and text in error.detail
     assert error.transient is (cause is Cause.REGISTRY_UNREACHABLE)
@@ -171,7 +173,7 @@ MISLEADING = "127.0.0.1:54012/lab/unauthorized-tool:not-found"
         (f"initializing source docker://{MISLEADING}: something new", Cause.START_FAILED),
     ],
 )
-def test_words_in_the_name_of_an_image_are_no_cause(text: str, cause: Cause) -> None:
+def test_words_in_an_image_name_do_not_affect_the_error_cause(text: str, cause: Cause) -> None:
     assert build_pull_error(MISLEADING, text).cause is cause
 
 
@@ -184,11 +186,11 @@ def test_words_in_the_name_of_an_image_are_no_cause(text: str, cause: Cause) -> 
         (500, Cause.START_FAILED),
     ],
 )
-def test_a_message_without_a_known_kind_counts_by_its_status(status: int, cause: Cause) -> None:
+def test_unknown_pull_error_is_classified_by_http_status(status: int, cause: Cause) -> None:
     assert build_pull_error("x:9", "wovon man nicht sprechen kann", status=status).cause is cause
 
 
-def test_an_image_may_be_called_like_a_failure() -> None:
+def test_image_named_like_an_error_is_classified_correctly() -> None:
     denied = (
         "pull access denied for denied, repository does not exist or may require 'docker login': denied: "
     )
@@ -210,7 +212,7 @@ def test_a_free_subnet_overlaps_nothing() -> None:
     assert find_free_subnet(pool, 24, [IPv4Network("10.0.0.0/8")]) is None
 
 
-def test_where_engines_are_looked_for() -> None:
+def test_engine_addresses_are_searched_in_the_expected_order() -> None:
     assert list_engine_addresses({"DOCKER_HOST": "tcp://far:2376"}, 7) == ["tcp://far:2376"]
     found = list_engine_addresses({}, 7)
     assert found[0] == "unix:///var/run/docker.sock"
@@ -219,7 +221,7 @@ def test_where_engines_are_looked_for() -> None:
     assert "unix:///my/run/podman/podman.sock" in list_engine_addresses({"XDG_RUNTIME_DIR": "/my/run"}, 7)
 
 
-def test_why_an_engine_cannot_be_used(tmp_path: Path) -> None:
+def test_unavailable_engine_reports_the_reason(tmp_path: Path) -> None:
     missing = Engine({"DOCKER_HOST": f"unix://{tmp_path}/none.sock"}).check_availability()
     assert not missing.available and "no engine socket" in missing.detail and missing.hint
     (tmp_path / "file").touch()
@@ -238,7 +240,7 @@ def test_why_an_engine_cannot_be_used(tmp_path: Path) -> None:
     assert not nonsense.available and "DOCKER_HOST" in nonsense.hint
 
 
-def test_no_permission_names_the_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_permission_error_suggests_the_docker_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX) as listening:
         listening.bind(str(tmp_path / "s"))
         monkeypatch.setattr(os, "access", lambda path, mode: False)  # root may do everything
@@ -246,7 +248,7 @@ def test_no_permission_names_the_group(tmp_path: Path, monkeypatch: pytest.Monke
     assert found is not None and "usermod -aG docker" in found.hint
 
 
-def test_the_first_cause_is_kept(tmp_path: Path) -> None:
+def test_first_recorded_exit_cause_is_kept(tmp_path: Path) -> None:
     causes = ExitCauseStore(tmp_path / "causes")
     assert causes.recall("e") is None
     assert causes.remember("e", Cause.STOPPED, "asked") and not causes.remember("e", Cause.KILLED, "later")

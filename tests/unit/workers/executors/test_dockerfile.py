@@ -64,7 +64,7 @@ def read(text: str) -> None:
                 format_engine_line(step)
 
 
-def test_lines_that_continue_become_one_and_comments_go() -> None:
+def test_continuation_lines_are_joined_and_comments_dropped() -> None:
     text = "\ufeff# syntax=a/b:1\r\nFROM a\r\n\r\nRUN one \\\r\n  # why\r\n\r\n && two \\  \r\n && three\r\n"
     assert [(step.line, step.word, step.rest) for step in parse_instructions(text)] == [
         (2, "FROM", "a"),
@@ -88,7 +88,7 @@ def test_only_the_stages_that_the_result_needs_are_built() -> None:
         list_required_stages(stages, "live")
 
 
-def test_a_command_gets_the_arguments_of_its_build() -> None:
+def test_run_command_gets_the_build_arguments() -> None:
     assert build_run_command(one("RUN make $A"), SHELL, {}) == ["/bin/sh", "-c", "make $A"]
     assert build_run_command(one("RUN make"), ("bash", "-ec"), {"A": "b c"}) == [
         "bash",
@@ -106,7 +106,7 @@ def test_a_command_gets_the_arguments_of_its_build() -> None:
     assert build_run_command(script, SHELL, {})[2] == "set -e\necho $((1 << 2))\n"
 
 
-def test_lines_below_a_command_are_its_input() -> None:
+def test_heredoc_becomes_the_input_of_its_command() -> None:
     script = one("RUN bash -e <<EOF && cat <<'B'\necho $A\nEOF\nmore\nB\n")
     assert build_run_command(script, SHELL, {})[2] == "bash -e <<EOF && cat <<'B'\necho $A\nEOF\nmore\nB"
     with pytest.raises(DockerfileError, match="no line EOF ends it"):
@@ -156,7 +156,7 @@ def test_a_mount_has_the_defaults_of_buildkit() -> None:
         ("RUNN x", "did you mean RUN?"),
     ],
 )
-def test_what_cannot_be_built_is_named_with_its_line(step: str, said: str) -> None:
+def test_unsupported_instruction_is_refused_with_its_line(step: str, said: str) -> None:
     with pytest.raises(DockerfileError) as refused:
         read(f"\n\n{step}\n")
     assert said in str(refused.value) and str(refused.value).startswith("line 3: ")
@@ -169,7 +169,7 @@ def test_the_engine_gets_only_the_files_that_it_needs() -> None:
     assert list_context_sources(["COPY . ."]) == [""]
 
 
-def test_the_engine_gets_no_variable_and_no_address() -> None:
+def test_copy_instructions_sent_to_the_engine_have_no_variables_or_urls() -> None:
     found = copy("ADD $A .", A="a b$C")
     assert found.format_line(found.sources[0]) == r'ADD ["\"./a b\\$C\"", "/app/"]'
     found = copy("COPY --from=x a /b")
@@ -177,7 +177,7 @@ def test_the_engine_gets_no_variable_and_no_address() -> None:
     assert not any(copy(f"COPY {rest} /b").is_plain for rest in ("a b", "a*", "--chown=a a", "--link a"))
 
 
-def test_a_word_means_what_it_does_in_a_shell() -> None:
+def test_word_splitting_and_expansion_match_the_shell() -> None:
     chance = random.Random(35)
     pieces = [
         "$A ",
@@ -211,12 +211,12 @@ def test_a_word_means_what_it_does_in_a_shell() -> None:
 
 
 @pytest.mark.parametrize("word", ["${A:-" * 1000, "$A" * 1000, "${A/*a*a*a*b/}", "${A//a/$A}"])
-def test_a_word_takes_little_time_and_memory(word: str) -> None:
+def test_variable_expansion_size_is_limited(word: str) -> None:
     with pytest.raises(ExpansionError, match="more than"):
         Expansion({"A": "a" * 1000}).expand_word(word)
 
 
-def test_a_mode_changes_as_with_chmod(tmp_path: Path) -> None:
+def test_chmod_option_matches_the_chmod_program(tmp_path: Path) -> None:
     chance = random.Random(35)
     for number in range(60):
         path, mode, folder = tmp_path / str(number), chance.randrange(0o1000), number % 2 == 0

@@ -18,7 +18,7 @@ STORE = {"DockerRootDir": "/docker", "DriverStatus": [["driver-type", "io.contai
 PATHS = st.lists(st.sampled_from(["a", "b", "é" * 60]), min_size=1, max_size=3).map("/".join)
 
 
-def test_images_fill_the_folder_of_the_machines_containerd(tmp_path: Path) -> None:
+def test_data_folders_include_the_containerd_store_of_the_machine(tmp_path: Path) -> None:
     settings = tmp_path / "config.toml"
     machines = {"Containerd": {"Address": "/run/containerd/containerd.sock"}}
     assert EngineTraits.from_engine_info({}, STORE | machines).list_data_folders(settings) == (
@@ -51,7 +51,7 @@ def test_the_layers_of_the_containerd_store_add_up_to_the_image() -> None:
     assert scale_layer_sizes([Layer("a", 100), Layer("b", 200)], 601) == (Layer("a", 200), Layer("b", 401))
 
 
-def test_a_file_is_no_link_to_itself() -> None:
+def test_path_stat_drops_a_link_target_that_is_the_file_itself() -> None:
     assert normalize_path_stat("/etc/", {"linkTarget": "/etc"})["linkTarget"] == ""
     assert normalize_path_stat("/etc", {"linkTarget": ""})["linkTarget"] == ""
     assert normalize_path_stat("/bin/sh", {"linkTarget": "/bin/busybox"})["linkTarget"] == "/bin/busybox"

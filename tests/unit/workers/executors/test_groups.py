@@ -41,7 +41,7 @@ def legacy(tmp_path: Path) -> tuple[usage.CgroupMounts, Path]:
     return usage.CgroupMounts(places, None), proc
 
 
-def test_version_1(tmp_path: Path) -> None:
+def test_cgroup_v1_stats_are_read(tmp_path: Path) -> None:
     where, proc = legacy(tmp_path)
     folders = usage.find_cgroup_folders(7, MARK, where, proc)
     assert folders is not None
@@ -53,7 +53,7 @@ def test_version_1(tmp_path: Path) -> None:
     assert (told.pids, told.processes) == (3, (7, 8))
 
 
-def test_version_1_without_a_limit(tmp_path: Path) -> None:
+def test_cgroup_v1_without_a_memory_limit_reports_none(tmp_path: Path) -> None:
     where, proc = legacy(tmp_path)
     write(where.legacy["memory"] / "docker" / MARK / "memory.limit_in_bytes", "9223372036854771712\n")
     folders = usage.find_cgroup_folders(7, MARK, where, proc)
@@ -63,7 +63,7 @@ def test_version_1_without_a_limit(tmp_path: Path) -> None:
     assert told.ram_limit_bytes is None
 
 
-def test_without_a_group_that_counts_the_processes_tell_their_cpu_time(tmp_path: Path) -> None:
+def test_cpu_time_falls_back_to_process_times_without_cpu_accounting(tmp_path: Path) -> None:
     where, proc = legacy(tmp_path)
     second = usage.TICKS_PER_S
     for pid in (7, 8):
@@ -80,7 +80,7 @@ def test_without_a_group_that_counts_the_processes_tell_their_cpu_time(tmp_path:
     assert told.cpu_ns == 6_000_000_000
 
 
-def test_version_2(tmp_path: Path) -> None:
+def test_cgroup_v2_stats_are_read(tmp_path: Path) -> None:
     root, proc = tmp_path / "cg", tmp_path / "proc"
     folder = root / "system.slice" / f"docker-{MARK}.scope"
     write(folder / "cgroup.procs", "7\n")
@@ -101,14 +101,14 @@ def test_version_2(tmp_path: Path) -> None:
     assert (told.read_bytes, told.written_bytes, told.pids) == (11, 22, 1)
 
 
-def test_another_process_with_that_pid_is_nobody(tmp_path: Path) -> None:
+def test_reused_or_missing_pid_has_no_cgroup_folders(tmp_path: Path) -> None:
     where, proc = legacy(tmp_path)
     process(proc, 7, "1:memory:/docker/somebody-else\n")
     assert usage.find_cgroup_folders(7, MARK, where, proc) is None
     assert usage.find_cgroup_folders(99, MARK, where, proc) is None
 
 
-def test_a_group_that_has_just_gone_tells_nothing(tmp_path: Path) -> None:
+def test_removed_cgroup_yields_no_stats(tmp_path: Path) -> None:
     where, proc = legacy(tmp_path)
     folders = usage.find_cgroup_folders(7, MARK, where, proc)
     assert folders is not None
@@ -116,7 +116,7 @@ def test_a_group_that_has_just_gone_tells_nothing(tmp_path: Path) -> None:
     assert usage.read_cgroup_stats(folders, proc) is None
 
 
-def test_network_without_the_loopback(tmp_path: Path) -> None:
+def test_network_counters_exclude_loopback(tmp_path: Path) -> None:
     head = "Inter-|   Receive  |  Transmit\n face |bytes packets\n"
     rows = "    lo: 9 0 0 0 0 0 0 0 9 0 0 0 0 0 0 0\n  eth0: 200 2 0 0 0 0 0 0 50 1 0 0 0 0 0 0\n"
     write(tmp_path / "7" / "net" / "dev", head + rows)
@@ -124,6 +124,6 @@ def test_network_without_the_loopback(tmp_path: Path) -> None:
     assert usage.read_network_counters(8, tmp_path) == (None, None)
 
 
-def test_mounts_of_this_machine_are_found() -> None:
+def test_cgroup_mounts_of_this_machine_are_found() -> None:
     where = usage.read_cgroup_mounts()
     assert where.unified is not None or "memory" in where.legacy

@@ -19,7 +19,7 @@ from workers.probes.kvm import find_kvm_group
 MIB = 1 << 20
 
 
-def test_the_options_of_the_emulator() -> None:
+def test_qemu_command_line_has_the_required_safety_options() -> None:
     params = {"image": "/files/image", "disks": [{"size": MIB}], "kernel_image": "/files/kernel"}
     asked = request(params=params, ram_bytes=512 * MIB, disk_bytes=256 * MIB, cpu_centicores=150)
     line = build_qemu_command(asked, kvm=False, seeded=True)
@@ -66,7 +66,7 @@ def test_the_uefi_firmware_is_the_first_whole_one_without_secure_boot(tmp_path: 
     "said",
     [b"", b"\xff\x00", b"[]", b'{"return": 7}', b'{"return": {"pid": "x"}}', b'{"error": 1}', b"[" * 100_000],
 )
-def test_an_agent_that_answers_anything_is_an_error_of_the_command(tmp_path: Path, said: bytes) -> None:
+def test_invalid_guest_agent_response_raises_an_executor_error(tmp_path: Path, said: bytes) -> None:
     with pytest.raises(ExecutorError, match="guest agent"):
         AgentCommand(GuestAgent(lambda words: said, "vm", tmp_path), ExecCommand(argv=("ls",)))
 
@@ -74,7 +74,9 @@ def test_an_agent_that_answers_anything_is_an_error_of_the_command(tmp_path: Pat
 @pytest.mark.parametrize(
     "state", [None, [], {}, {"exited": True, "exitcode": []}, {"exited": True, "out-data": "é"}]
 )
-def test_so_is_the_state_of_a_command_in_another_form(tmp_path: Path, state: object) -> None:
+def test_malformed_command_status_from_the_agent_raises_an_executor_error(
+    tmp_path: Path, state: object
+) -> None:
     answers = iter([{"pid": 7}, state])
     agent = GuestAgent(lambda words: json.dumps({"return": next(answers)}).encode(), "vm", tmp_path)
     command = AgentCommand(agent, ExecCommand(argv=("ls",)))
@@ -90,7 +92,7 @@ def test_so_is_the_state_of_a_command_in_another_form(tmp_path: Path, state: obj
         ({"error": {"desc": "Invalid parameter 'pid'"}}, ["sleep"]),  # after a reboot
     ],
 )
-def test_a_command_is_killed_only_while_its_number_is_its_own(tmp_path: Path, state, programs) -> None:
+def test_guest_command_is_killed_only_while_its_pid_is_still_its_own(tmp_path: Path, state, programs) -> None:
     started = []
 
     def guest(words):
@@ -104,7 +106,7 @@ def test_a_command_is_killed_only_while_its_number_is_its_own(tmp_path: Path, st
     assert started == programs
 
 
-def test_kvm_is_used_only_where_nobody_may_open_it_and_it_runs(tmp_path: Path) -> None:
+def test_kvm_group_is_none_for_an_unusable_device(tmp_path: Path) -> None:
     device = tmp_path / "kvm"
     assert find_kvm_group(device) is None
     device.touch()

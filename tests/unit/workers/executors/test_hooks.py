@@ -61,13 +61,13 @@ def test_deploy_lists_a_hook_that_runs_more_often_than_in_compose(more: str, sai
 @pytest.mark.parametrize(
     ("image", "gets"), [("", True), ("one.example/tool", True), ("two.example/tool", False)]
 )
-def test_the_login_of_a_service_goes_only_to_its_registry(image: str, gets: bool) -> None:
+def test_registry_login_of_a_service_goes_only_to_hooks_from_its_registry(image: str, gets: bool) -> None:
     given = request(params={"image": "one.example/app", "registry_login": {"username": "a", "password": "b"}})
     assert bool(build_hook_request(given, PreStartHook(image=image)).workload.registry_login) == gets
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_the_output_of_hooks_lies_between_the_lines_of_the_container(tmp_path: Path, seed: int) -> None:
+def test_hook_output_is_merged_into_the_container_log_by_time(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     lines = [(at, chance.choice((1, 2)), b"%d\n" % at) for at in range(1, 30)]
     own = sorted(chance.sample(lines, 10))

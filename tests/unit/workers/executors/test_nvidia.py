@@ -30,7 +30,7 @@ def test_a_container_gets_its_own_device_files_and_the_libraries(tmp_path: Path)
     assert by_address["Devices"][0]["PathInContainer"] == "/dev/nvidia1"
 
 
-def test_the_device_files_are_named_beside_the_request_to_the_toolkit(tmp_path: Path) -> None:
+def test_device_files_are_listed_alongside_the_toolkit_request(tmp_path: Path) -> None:
     def named(one: dict[str, Any]) -> list[str]:
         options = build_gpu_options([one], driver=emulated(tmp_path), toolkit=True)
         assert options["DeviceRequests"][0]["DeviceIDs"] == [one["uuid"]] and "Mounts" not in options
@@ -40,7 +40,7 @@ def test_the_device_files_are_named_beside_the_request_to_the_toolkit(tmp_path: 
     assert named(gpu(0, uuid="GPU-x", pci_address="")) == ["nvidiactl", "nvidia-uvm"]
 
 
-def test_what_is_missing_is_named(tmp_path: Path) -> None:
+def test_missing_driver_component_is_named_in_the_error(tmp_path: Path) -> None:
     driver = emulated(tmp_path)
     for wrong, said in ((gpu(0, uuid="GPU-x", pci_address=""), "GPU-x"), (gpu(0, uuid="MIG-1"), "toolkit")):
         with pytest.raises(ExecutorError, match=said):
@@ -50,7 +50,7 @@ def test_what_is_missing_is_named(tmp_path: Path) -> None:
         driver.build_passthrough_options([gpu(0)])
 
 
-def test_the_environment_names_the_gpus_and_nothing_changes_that() -> None:
+def test_gpu_environment_variables_cannot_be_overridden() -> None:
     given = ["A=1", "NVIDIA_VISIBLE_DEVICES=all"]
     assert nvidia.build_gpu_environment(given, []) == ["A=1", "NVIDIA_VISIBLE_DEVICES=void"]
     both = f"NVIDIA_VISIBLE_DEVICES={UUIDS[0]},{UUIDS[1]}"

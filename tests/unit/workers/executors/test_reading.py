@@ -68,7 +68,7 @@ class Written:
         return not self.over.is_set()
 
 
-def test_a_view_of_what_goes_on_for_ever_skips_and_says_so(
+def test_follower_of_an_endless_log_skips_ahead_with_a_notice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The reader gets a quarter of a second's worth at a time, also when the writer is slow.
@@ -101,7 +101,7 @@ def test_a_slow_log_on_a_busy_machine_skips_nothing_and_repeats_nothing() -> Non
         assert [piece[2] for batch in batches for piece in batch] == [b"one\n", b"two\n"]
 
 
-def test_a_reader_that_comes_as_the_log_is_made_gets_its_times(
+def test_reader_that_starts_as_the_log_is_created_gets_timestamps(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tail, usual = logs.LogTail(tmp_path / "stdout.log", 1), os.open
@@ -121,7 +121,7 @@ def test_a_reader_that_comes_as_the_log_is_made_gets_its_times(
 
 
 @pytest.mark.parametrize("tail", [None, 7])
-def test_who_pauses_over_the_end_reads_on_in_what_is_kept(tmp_path: Path, tail: int | None) -> None:
+def test_reader_paused_past_the_end_continues_in_the_retained_log(tmp_path: Path, tail: int | None) -> None:
     log = Written(tmp_path, lines=100_000)
     while logfiles.measure_written_logs(log.folder)[0][1] < 288_894:  # 50,000 lines
         time.sleep(0.01)

@@ -12,9 +12,7 @@ from workers.executors.docker.recording import RecordingWriter
 
 
 @pytest.mark.parametrize(("sent", "whole"), [(b"", False), (struct.pack(">BxxxL", 1, 3) + b"out", True)])
-def test_an_empty_recording_leaves_readers_the_log_of_the_engine(
-    tmp_path: Path, sent: bytes, whole: bool
-) -> None:
+def test_empty_recording_does_not_count_as_complete(tmp_path: Path, sent: bytes, whole: bool) -> None:
     engine, connection = socket.socketpair()
     writer = RecordingWriter(tmp_path / "recorded", connection, b"", lambda: True)
     with engine:

@@ -11,7 +11,7 @@ from workers.executors.base import Availability
 
 
 @pytest.mark.django_db
-def test_a_change_that_two_find_at_once_is_told_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_executor_change_found_concurrently_creates_one_event(monkeypatch: pytest.MonkeyPatch) -> None:
     Node.objects.filter(pk=world.make_node().pk).update(executors={})
     found = {"process": Availability(True)}
     monkeypatch.setattr(report, "availability_report", lambda _: found)

@@ -33,7 +33,7 @@ class Engine:
         ]
 
 
-def test_the_second_look_tells_the_cpu_and_an_engine_that_is_away_forgets_nothing() -> None:
+def test_second_poll_gives_cpu_usage_and_an_engine_outage_keeps_the_rows() -> None:
     engine = Engine()
     watch = ExternalContainerWatch(make_node(), {"docker": engine})  # type: ignore[dict-item]
     assert watch.poll() == 2

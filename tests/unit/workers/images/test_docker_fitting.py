@@ -24,12 +24,14 @@ ARM64 = "7f454c460201010000000000000000000200b700"
         ("", "amd64", True),  # some images do not tell
     ],
 )
-def test_images_and_machines(image: str, machine: str, fits: bool, tmp_path: Path) -> None:
+def test_image_platform_is_matched_against_the_machine(
+    image: str, machine: str, fits: bool, tmp_path: Path
+) -> None:
     found = describe_platform_mismatch({"Os": "linux", "Architecture": image}, ("linux", machine), tmp_path)
     assert (found == "") is fits
 
 
-def test_an_emulator_of_the_kernel_counts_while_it_is_enabled(tmp_path: Path) -> None:
+def test_binfmt_emulator_counts_only_while_enabled(tmp_path: Path) -> None:
     image, machine = {"Os": "linux", "Architecture": "arm64"}, ("linux", "amd64")
     entry = tmp_path / "qemu-aarch64"
     entry.write_text(QEMU.format(magic=ARM64))

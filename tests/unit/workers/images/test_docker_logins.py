@@ -66,7 +66,7 @@ def test_a_login_is_found_by_its_registry(key: str, repository: str, config: Pat
         ("exec sleep 60", "user", "docker-credential-mine did not answer"),
     ],
 )
-def test_a_helper_goes_first_and_its_fault_stops_nothing(
+def test_credential_helper_takes_precedence_and_its_failure_is_not_fatal(
     script: str, name: str, fault: str, config: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     patience_s = 2.0 if "sleep" in script else 60.0
@@ -81,13 +81,13 @@ def test_a_helper_goes_first_and_its_fault_stops_nothing(
 
 
 @pytest.mark.parametrize("text", ["{", '{"auths": {"r.example.org": {"auth": "%"}}}', '{"auths": 7}'])
-def test_a_damaged_file_is_no_login(text: str, config: Path) -> None:
+def test_damaged_docker_config_gives_no_login_and_a_reason(text: str, config: Path) -> None:
     config.write_text(text)
     found = load_operator_login("r.example.org/tool")
     assert found.header == "" and "config.json cannot be used" in found.fault
 
 
-def test_a_workload_may_bring_its_own() -> None:
+def test_workload_can_supply_its_own_registry_login() -> None:
     given = {"registry_login": {"username": "me", "password": SECRET}}
     login = find_workload_login(Workload.from_params(given))
     assert login is not None and sent(login) == {"username": "me", "password": SECRET}

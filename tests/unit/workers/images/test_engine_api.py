@@ -9,7 +9,7 @@ from workers.images.engine_requests import parse_engine_event
 
 
 @pytest.mark.parametrize("old", ["", '"error": "no such host", '])
-def test_a_failure_is_read_with_and_without_the_old_member(old):
+def test_engine_error_is_parsed_with_and_without_the_legacy_field(old):
     assert (
         parse_engine_event(f'{{{old}"errorDetail": {{"message": "no such host"}}}}')["error"]
         == "no such host"
@@ -20,5 +20,5 @@ def test_a_failure_is_read_with_and_without_the_old_member(old):
     ("newest", "oldest", "spoken"),
     [("1.41", "1.12", "1.41"), ("1.53", "1.44", API_TESTED), ("1.100", "1.99", "1.99")],
 )
-def test_the_site_speaks_no_newer_version_than_the_tests_unless_it_must(newest, oldest, spoken):
+def test_api_version_is_capped_at_the_tested_one_unless_the_engine_requires_more(newest, oldest, spoken):
     assert choose_api_version(newest, oldest) == spoken

@@ -9,7 +9,7 @@ from deployments.rules.ports import PortBinding
 from workers.network.names.balancers import fingerprint_balancer
 
 
-def test_a_load_balancer_of_release_0_3_still_fits():
+def test_fingerprint_matches_that_of_release_0_3():
     balancer = Balancer("web", ("web",), (PortBinding(80, 8000),), targets=("one", "two"))
     assert (
         fingerprint_balancer(balancer, "")

@@ -24,14 +24,14 @@ def taken(
     return entry
 
 
-def test_an_instance_keeps_its_address_and_leaves_it_to_the_one_that_follows_its_end():
+def test_instance_keeps_its_address_and_its_successor_reuses_it():
     found = pool()
     first = taken(found, "one").address
     assert taken(found, "db", key="db").address != first
     assert taken(found, "one").address == taken(found, "two").address == first
 
 
-def test_an_instance_beside_another_gets_a_new_address_without_the_names():
+def test_overlapping_instance_gets_a_new_address_without_dns_names():
     found = pool()
     first = taken(found, "one")
     second = taken(found, "two", first)
@@ -43,7 +43,7 @@ def share(*ranges: str) -> SegmentShare:
     return SegmentShare(subnet="10.0.0.0/24", share=AddressShare(ranges=ranges, router="10.0.0.254"))
 
 
-def test_a_member_of_a_network_over_several_machines_gives_out_only_its_share():
+def test_member_of_a_multi_machine_network_assigns_only_from_its_own_range():
     found, place = pool(), share("10.0.0.252/30")
     given = [found.assign_address(name, name, (), 0, place).address for name in ("one", "two")]
     assert given == ["10.0.0.252", "10.0.0.253"]  # the others are those of the router and of broadcasts
@@ -51,7 +51,7 @@ def test_a_member_of_a_network_over_several_machines_gives_out_only_its_share():
     assert found.assign_address("three", "three", given[1:], 1, place).address == given[0]
 
 
-def test_an_address_that_has_left_the_share_is_not_given_out_again():
+def test_address_outside_the_own_range_is_not_reassigned():
     found = pool()
     kept, lost = taken(found, "one").address, taken(found, "db", key="db").address
     place = share(f"{kept}/32", "10.0.0.252/30")
@@ -71,7 +71,7 @@ def test_the_engine_chooses_when_the_node_has_no_address():
     assert [small.assign_address(name, name, (), 0) is None for name in "abc"] == [False, False, True]
 
 
-def test_a_name_keeps_its_latest_addresses_and_the_one_from_the_start_of_a_neighbour():
+def test_name_keeps_its_latest_addresses_and_those_from_a_neighbour_start():
     found = pool()
     entries = [taken(found, "0", now=0)]
     for number in range(1, 60):
@@ -83,7 +83,7 @@ def test_a_name_keeps_its_latest_addresses_and_the_one_from_the_start_of_a_neigh
     assert found.entries == entries[-1:]
 
 
-def test_the_next_worker_finds_the_addresses_and_a_damaged_file_counts_as_none(tmp_path):
+def test_address_pool_persists_and_a_damaged_file_reads_as_empty(tmp_path):
     with AddressPools(tmp_path / "pools", tmp_path / "lock").edit("shop") as changed:
         changed.range = pool().range
         taken(changed, "one")
@@ -93,7 +93,7 @@ def test_the_next_worker_finds_the_addresses_and_a_damaged_file_counts_as_none(t
     assert pools.read("shop") == AddressPool()
 
 
-def test_a_fixed_address_goes_to_nobody_else_and_leaves_the_names_that_had_it():
+def test_fixed_address_is_reserved_and_removed_from_other_names():
     pool = AddressPool("n", "10.0.0.0/29")
     assert pool.assign_address("a1", "a", (), 0) == AddressAssignment("a1", "a", "10.0.0.1", 0, 0)
     pool.fixed = ["10.0.0.1", "10.0.0.2"]
@@ -113,7 +113,7 @@ def test_a_full_range_gives_out_the_oldest_address_that_no_container_has():
     )
 
 
-def test_a_subnet_may_cover_a_way_out_but_no_route_of_any_table():
+def test_subnet_may_overlap_a_default_route_but_no_specific_route():
     tables = (
         "Id 52:\n  +-- 0.0.0.0/0 2 0 2\n     |-- 0.0.0.0\n        /1 universe UNICAST\n        /0 universe UNICAST\n"
         "Main:\n     |-- 10.8.0.0\n        /24 link UNICAST\n        /16 universe UNICAST\n"

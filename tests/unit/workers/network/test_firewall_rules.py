@@ -38,7 +38,7 @@ def is_closed(around: rules.HostAddresses, address: str) -> bool:
 @pytest.mark.parametrize(
     "address", ["198.51.100.77", "198.51.100.66", "203.0.113.5", "203.0.113.6", "203.0.113.200", "192.0.2.9"]
 )
-def test_own_addresses_routers_and_direct_neighbours_are_closed_though_they_are_public(address):
+def test_public_addresses_of_the_host_its_routers_and_neighbours_are_blocked(address):
     assert is_closed(rules.parse_host_addresses(LISTINGS), address)
 
 
@@ -47,21 +47,21 @@ def test_public_addresses_behind_a_router_or_a_vpn_stay_open(address):
     assert not is_closed(rules.parse_host_addresses(LISTINGS), address)
 
 
-def test_links_that_only_the_site_sees_are_closed():
+def test_networks_visible_only_to_the_site_process_are_blocked():
     assert is_closed(rules.parse_host_addresses("", [IPv4Network("203.0.113.0/24")]), "203.0.113.7")
 
 
-def test_only_name_servers_that_a_container_can_ask_are_opened():
+def test_only_name_servers_reachable_from_containers_are_allowed():
     assert rules.parse_host_addresses(LISTINGS).name_servers == (IPv4Address("192.168.1.1"),)
 
 
 @given(st.lists(st.sampled_from([*LISTINGS.split(" "), "999.1.1.1", "1.2.3.4/77", "\n"]) | st.text()))
-def test_no_listing_opens_a_private_range(words):
+def test_private_ranges_stay_blocked_for_any_interface_listing(words):
     closed = rules.parse_host_addresses(" ".join(words)).closed
     assert all(any(map(private.subnet_of, closed)) for private in rules.NOT_PUBLIC)
 
 
-def test_a_bridge_is_latched_until_it_has_its_own_gateway():
+def test_bridge_stays_locked_until_it_has_its_own_gateway():
     opened, closed, ordinary = (
         rules.GuardedBridge("id", interface, Egress(Reach.INTERNET), gateway)
         for interface, gateway in (
@@ -80,7 +80,7 @@ def test_the_name_of_an_interface_cannot_add_rules():
         )
 
 
-def test_a_damaged_file_gives_no_order_and_no_trust_in_the_table(tmp_path: Path):
+def test_damaged_state_file_reads_as_no_policy_and_no_loaded_table(tmp_path: Path):
     files = FirewallStore(tmp_path)
     order = EgressPolicy(Egress(Reach.NOTHING, (FirewallOpening(IPv4Network("10.1.0.0/16"), 445, "tcp"),)))
     files.save_policy("one", order)

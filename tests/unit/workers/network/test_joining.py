@@ -43,19 +43,19 @@ def engine_with(monkeypatch, faults):
     monkeypatch.setattr(membership_sync, "_get_executor", lambda: SimpleNamespace(join_network=join))
 
 
-def test_the_plan_is_carried_out_although_answers_get_lost(router, monkeypatch):
+def test_network_plan_is_applied_despite_lost_engine_responses(router, monkeypatch):
     engine_with(monkeypatch, [build_unreachable_error("no answer")] * (membership_sync.TRIES - 1))
     membership_sync.apply_pending_network_plan(router.deployment_id)
     router.refresh_from_db()
     assert router.parsed_report.generation == router.parsed_plan.generation
 
 
-def test_the_task_looks_again_soon_while_the_engine_is_away(router, monkeypatch):
+def test_membership_sync_retries_soon_while_the_engine_is_down(router, monkeypatch):
     engine_with(monkeypatch, [build_unreachable_error("no answer")] * membership_sync.TRIES)
     assert membership_sync.sync_membership(router.deployment_id)
 
 
-def test_what_the_engine_refuses_is_not_asked_again(router, monkeypatch):
+def test_membership_sync_does_not_retry_what_the_engine_refused(router, monkeypatch):
     engine_with(monkeypatch, faults := [ExecutorError(Cause.START_FAILED, "no")] * 2)
     assert not membership_sync.sync_membership(router.deployment_id)
     assert len(faults) == 1

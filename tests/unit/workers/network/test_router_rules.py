@@ -113,7 +113,7 @@ def test_a_client_of_another_router_is_reached_through_that_one():
     assert (peer.member, is_in_networks(USUAL[512 + 32 * 4], peer.ranges)) == ("far", True)
 
 
-def test_an_old_address_leads_to_the_last_one_unless_it_has_a_name_again():
+def test_old_address_forwards_to_the_newest_unless_it_is_in_use_again():
     first, second, third, used = (USUAL[600 + number] for number in range(4))
     steps = tuple(
         AddressForward(old=old, new=new) for old, new in ((first, second), (second, third), (used, third))
@@ -126,7 +126,7 @@ def test_numbers_differ_even_when_the_range_is_full():
     assert sorted(assign_stable_numbers(map(str, range(50)), range(10, 60)).values()) == list(range(10, 60))
 
 
-def test_a_name_in_two_segments_of_an_asker_leads_into_the_first():
+def test_name_in_two_networks_of_a_client_resolves_to_the_first():
     known = [Name(name="API", address=USUAL[520]), Name(segment="back", name="api", address=BACK[520])]
     both, usual, back = names.build_dns_views(laid_out(plan()), {USUAL[521]: frozenset({"", "back"})})
     assert (
@@ -159,7 +159,7 @@ def test_a_client_in_internal_networks_resolves_internet_names():
     assert not find_dns_view(client.shares[1].ranges[0].network_address, {}, client).scope.internal
 
 
-def test_a_status_tells_direct_relayed_and_dead_links_apart():
+def test_router_status_distinguishes_direct_relayed_and_dead_links():
     layout = laid_out(plan(*(member(name, number) for number, name in enumerate("abcd", 1))))
     a, b, c, _ = (peer.tag for peer in layout.peers)
     line = (
@@ -187,7 +187,7 @@ def test_a_damaged_status_never_raises():
 
 
 @pytest.mark.parametrize("text", ["80", "9-8", "20000-19999", "70000", "all", "1024-"])
-def test_a_wrong_range_of_ports_is_named_with_a_right_one(text, monkeypatch):
+def test_invalid_port_range_is_refused_with_an_example(text, monkeypatch):
     monkeypatch.setenv(PORTS_VARIABLE, text)
     with pytest.raises(ValueError, match=f"{PORTS_VARIABLE} is '{text}'.*such as 15000-15999"):
         read_router_port_range()

@@ -32,7 +32,7 @@ def banning(path: Path, banned: Running) -> Path:
     return path
 
 
-def test_a_banned_site_answers_what_it_is_asked_and_is_heard_with_nothing_else(tmp_path, monkeypatch):
+def test_messages_from_a_banned_site_are_refused_except_replies(tmp_path, monkeypatch):
     with running() as make:
         banned = make()
         host = make(scores=banning(tmp_path / "scores", banned))
@@ -52,7 +52,7 @@ def test_a_banned_site_answers_what_it_is_asked_and_is_heard_with_nothing_else(t
         assert not host.seen
 
 
-def test_who_is_banned_is_neither_dialled_nor_greeted(tmp_path, monkeypatch):
+def test_banned_peer_is_neither_dialled_nor_greeted(tmp_path, monkeypatch):
     monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_wanted_look_s=0.1))
     with running() as make:
         banned, other, third = make(), make(), make()
@@ -71,9 +71,7 @@ def test_who_is_banned_is_neither_dialled_nor_greeted(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-def test_a_banned_site_that_is_started_again_is_held_to_be_there_and_not_asked_for_its_table(
-    tmp_path, monkeypatch
-):
+def test_restarted_banned_site_counts_as_alive_but_is_not_asked_for_members(tmp_path, monkeypatch):
     patient_goodbyes(monkeypatch)
     with engines(monkeypatch) as made, running() as make:
         banned = make()

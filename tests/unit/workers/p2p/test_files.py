@@ -27,7 +27,7 @@ def limits():
     resource.setrlimit(resource.RLIMIT_NOFILE, before)
 
 
-def test_questions_are_answered_again_once_files_can_be_opened(tmp_path, limits, caplog):
+def test_control_requests_are_answered_again_once_file_descriptors_are_free(tmp_path, limits, caplog):
     async def asked(head, body):
         return {"heard": head["ask"]}, body
 
@@ -51,7 +51,7 @@ def test_questions_are_answered_again_once_files_can_be_opened(tmp_path, limits,
     trio.run(within)
 
 
-def test_the_limit_is_raised_as_far_as_it_may_be_and_connections_stay_below_it(monkeypatch, limits):
+def test_file_limit_is_raised_to_the_maximum_and_connections_stay_below_it(monkeypatch, limits):
     few = replace(NUMBERS, p2p_connections_max=400, p2p_connections_opening_max=100, p2p_files_beside=100)
     monkeypatch.setattr(files, "NUMBERS", few)
     resource.setrlimit(resource.RLIMIT_NOFILE, (500, limits[1]))

@@ -46,7 +46,7 @@ def asked(key: PrivateKey, host: str, timeout_s: float = 20.0) -> bytes:
 
 
 @pytest.mark.long
-def test_a_broadcast_shows_what_each_site_answers_and_who_it_is() -> None:
+def test_broadcast_returns_the_reply_and_identity_of_each_site() -> None:
     with house() as home, running() as make:
         user = Sender().trusted().key
         here = make(seed=home.key.seed())

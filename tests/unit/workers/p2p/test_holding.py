@@ -15,7 +15,7 @@ from capabilities.rules.refusal import Refusal
 from workers.p2p.loop import limits
 
 
-def test_strangers_together_have_a_room_of_their_own_and_give_it_back(monkeypatch):
+def test_unknown_peers_share_a_separate_buffer_budget_that_is_released(monkeypatch):
     few = replace(NUMBERS, p2p_held_max_bytes=100, p2p_held_of_strangers_max_bytes=10)
     monkeypatch.setattr(limits, "NUMBERS", few)
     room = limits.MessageMemory()

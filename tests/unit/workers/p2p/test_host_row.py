@@ -63,7 +63,7 @@ def second(monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
     worker.stop()
 
 
-def test_one_holds_it_and_goes_on_until_it_lets_go() -> None:
+def test_host_lease_has_one_holder_until_it_is_released() -> None:
     now = timezone.now()
     assert acquire_p2p_host_lease("first", now)
     assert acquire_p2p_host_lease("first", now + 2 * LEASE)
@@ -76,7 +76,7 @@ def test_one_holds_it_and_goes_on_until_it_lets_go() -> None:
     assert acquire_p2p_host_lease("second", now + 2 * LEASE)
 
 
-def test_another_takes_it_a_lease_after_the_last_beat_and_the_first_has_lost_it() -> None:
+def test_expired_host_lease_passes_to_another_process() -> None:
     now = timezone.now()
     assert acquire_p2p_host_lease("first", now)
     assert not acquire_p2p_host_lease("second", now + LEASE)
@@ -85,7 +85,7 @@ def test_another_takes_it_a_lease_after_the_last_beat_and_the_first_has_lost_it(
     assert not acquire_p2p_host_lease("first", later)
 
 
-def test_a_worker_that_waits_begins_when_the_one_that_holds_it_has_died(second: Worker) -> None:
+def test_waiting_worker_starts_the_host_when_the_lease_holder_dies(second: Worker) -> None:
     assert acquire_p2p_host_lease("first", timezone.now() + timedelta(hours=1))
     second.start()
     assert second.looked.wait(20)
@@ -95,7 +95,7 @@ def test_a_worker_that_waits_begins_when_the_one_that_holds_it_has_died(second: 
     assert NetworkHost.objects.get().holder == "second"
 
 
-def test_without_its_database_no_host_begins_and_none_ends(
+def test_database_outage_neither_starts_nor_stops_a_host(
     second: Worker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def away(holder: str, now: datetime) -> bool:

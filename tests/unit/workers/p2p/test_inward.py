@@ -21,7 +21,7 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonc
 
 
 @pytest.mark.parametrize("cont", ["", "/private/user/1"])
-def test_who_is_refused_all_the_time_is_not_heard_whether_it_wants_answers_or_not(monkeypatch, cont):
+def test_repeatedly_refused_sender_is_rate_limited_with_or_without_replies(monkeypatch, cont):
     monkeypatch.setattr(inward, "NUMBERS", replace(NUMBERS, refusals_burst=3, refusals_per_s=0.001))
     with house() as here:
         site, stranger = inward.SiteCalls(lambda addresses: None), Sender()
@@ -36,7 +36,7 @@ def test_who_is_refused_all_the_time_is_not_heard_whether_it_wants_answers_or_no
         assert AuditEntry.objects.count() == 3
 
 
-def test_who_asks_everybody_is_answered_where_it_has_asked_from_and_nobody_else_is():
+def test_broadcast_is_answered_only_at_the_host_it_came_from():
     with house() as here:
         site, author = inward.SiteCalls(lambda addresses: None), Sender()
         own, other = author.key.public.peer_id(), Sender().key.public.peer_id()
@@ -57,7 +57,7 @@ def test_who_asks_everybody_is_answered_where_it_has_asked_from_and_nobody_else_
         assert answered(own, capabilities=b"") is None
 
 
-def test_of_many_members_each_says_hello_to_everybody_once_and_then_leaves_it_to_others(monkeypatch):
+def test_each_of_many_members_broadcasts_hello_only_once(monkeypatch):
     said: list[int] = []
     members: dict[str, dict[str, str]] = {}
     monkeypatch.setattr(network, "publish_hello", lambda: said.append(len(members)))

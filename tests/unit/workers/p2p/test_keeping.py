@@ -40,7 +40,7 @@ def authors(host):
     return [Envelope.parse(one).sender for one in host.gossiped]
 
 
-def test_who_was_banned_before_a_restart_is_banned_after_it_until_the_ban_ends(tmp_path, monkeypatch):
+def test_ban_survives_a_restart_until_it_expires(tmp_path, monkeypatch):
     # Nobody passes on what another one has said.
     monkeypatch.setattr(members.MembershipService, "wanted", lambda _: [])
     kept = tmp_path / "p2p.scores"
@@ -94,7 +94,7 @@ def test_who_was_banned_before_a_restart_is_banned_after_it_until_the_ban_ends(t
         wait_for(lambda: other.handle in authors(host))
 
 
-def test_what_was_kept_comes_back_as_it_was_and_a_broken_file_is_begun_anew(tmp_path, caplog):
+def test_peer_scores_round_trip_and_a_damaged_file_is_reset(tmp_path, caplog):
     path, scores = tmp_path / "scores", PeerScores()
     for _ in range(2):
         scores.record_event("peer", ScoreEvent.INVALID, 1_000.0)
@@ -113,7 +113,7 @@ def test_what_was_kept_comes_back_as_it_was_and_a_broken_file_is_begun_anew(tmp_
     assert isinstance(rows[0], PeerScore)
 
 
-def test_members_come_back_with_since_when_and_why_whatever_the_clock(tmp_path):
+def test_members_are_restored_with_age_and_reason_despite_clock_changes(tmp_path):
     path = tmp_path / "members"
     gone = RosterMember(
         MemberClaim("a", 7, MemberState.GONE, "/ip4/192.0.2.1/tcp/1", "proof"), 40.0, "no answer", seen=30.0
@@ -131,7 +131,7 @@ def test_members_come_back_with_since_when_and_why_whatever_the_clock(tmp_path):
     assert load_network_members(path, 0.0, 0.0) == []
 
 
-def test_who_was_gone_before_a_restart_is_gone_after_it(tmp_path):
+def test_gone_member_stays_gone_after_a_restart(tmp_path):
     kept = tmp_path / "p2p.members"
     gone = RosterMember(MemberClaim("12D3KooWgone", 7, MemberState.GONE), 0.0, "no answer in 4 tries")
     save_network_members(kept, [gone], 60.0, time.time())

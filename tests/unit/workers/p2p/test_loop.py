@@ -67,14 +67,14 @@ def test_a_message_is_answered_over_either_transport(way):
         assert ("udp" in here.peers()[there.peer_id]["addresses"][0]) == (way == QUIC)
 
 
-def test_what_is_sent_without_a_question_has_arrived_when_it_returns(hosts):
+def test_one_way_message_is_delivered_before_send_returns(hosts):
     here, there = hosts
     before = len(there.seen)
     assert here.send_envelope(there.addresses[0], here.envelope(there.handle, reply=False), "send") == b"{}"
     assert len(there.seen) == before + 1
 
 
-def test_a_refusal_is_heard_in_its_own_words(hosts):
+def test_remote_refusal_keeps_its_code_detail_and_hint(hosts):
     here, there = hosts
     there.refuse["/no"] = Refusal("not_today", "come tomorrow", status=409, hint="at noon")
     for reply in (True, False):
@@ -84,7 +84,7 @@ def test_a_refusal_is_heard_in_its_own_words(hosts):
         assert "come tomorrow" in fault.value.detail
 
 
-def test_nobody_sends_for_others(hosts):
+def test_envelope_from_a_sender_other_than_the_peer_is_refused(hosts):
     here, there = hosts
     document = json.loads(here.envelope(there.handle))
     document["from"]["addr"]["host"] = PrivateKey.generate().public.peer_id()
@@ -92,7 +92,7 @@ def test_nobody_sends_for_others(hosts):
         here.send_envelope(there.addresses[0], json.dumps(document).encode())
 
 
-def test_a_large_message_passes_and_a_larger_one_does_not(hosts):
+def test_message_under_the_size_limit_passes_and_one_above_is_refused(hosts):
     here, there = hosts
     large = here.envelope(there.handle, payload={"x": "y" * 700_000})
     assert len(large) > 900_000
@@ -101,7 +101,7 @@ def test_a_large_message_passes_and_a_larger_one_does_not(hosts):
         here.send_envelope(there.addresses[0], here.envelope(there.handle, payload={"x": "y" * 900_000}))
 
 
-def test_every_failure_says_its_step(hosts):
+def test_each_connection_failure_names_its_step(hosts):
     here, there = hosts
     somebody = PrivateKey.generate().public.peer_id()
     address = there.addresses[0].partition("/p2p/")[0]
@@ -121,7 +121,7 @@ def test_every_failure_says_its_step(hosts):
     assert fault.value.step == "protocol"
 
 
-def test_a_search_for_an_address_that_takes_too_long_is_not_taken_for_a_silent_peer(hosts):
+def test_slow_address_lookup_is_reported_as_a_resolve_failure(hosts):
     here, there = hosts
     here.send_envelope(there.addresses[0], here.envelope(there.handle))
     # Where nobody can be asked, a search is over at once.
@@ -132,12 +132,12 @@ def test_a_search_for_an_address_that_takes_too_long_is_not_taken_for_a_silent_p
     assert fault.value.step == "resolve"
 
 
-def test_a_host_that_can_listen_nowhere_says_so():
+def test_host_that_cannot_listen_fails_with_the_address():
     with running() as make, pytest.raises(AssertionError, match="cannot listen on /ip4/192.0.2.1/tcp/9000"):
         make(listen=("/ip4/192.0.2.1/tcp/9000",))
 
 
-def test_a_new_address_is_told_to_the_site_and_the_others(monkeypatch):
+def test_new_address_is_announced_to_the_site_and_to_peers(monkeypatch):
     monkeypatch.setattr(main, "NUMBERS", replace(NUMBERS, p2p_addresses_look_s=0.1))
     with engines(monkeypatch) as made, running() as make:
         host = make()
@@ -153,7 +153,7 @@ def test_a_new_address_is_told_to_the_site_and_the_others(monkeypatch):
         wait_for(lambda: host.addresses == host.moved)
 
 
-def test_the_members_of_a_large_network_are_all_told(monkeypatch):
+def test_all_members_of_a_large_network_are_returned(monkeypatch):
     rows = {f"member{number}": {"state": "alive", "evidence": "e" * 150} for number in range(20_000)}
     with running() as make:
         host = make()
@@ -205,7 +205,7 @@ def test_publishing_fails_rather_than_loses_a_message_while_no_peer_takes_any(mo
         assert published and sorted(there.gossiped) == sorted(published)
 
 
-def test_the_routing_table_says_who_is_in_it_and_when_each_was_heard_of():
+def test_routing_table_lists_peers_with_their_last_contact():
     with running() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
@@ -216,7 +216,7 @@ def test_the_routing_table_says_who_is_in_it_and_when_each_was_heard_of():
     assert abs(datetime.now(UTC) - datetime.fromisoformat(row["LastUsefulAt"])) < timedelta(minutes=5)
 
 
-def test_gossip_is_taken_in_while_everything_else_has_all_threads_at_work():
+def test_gossip_is_processed_while_all_other_threads_are_busy():
     with running() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
@@ -235,7 +235,7 @@ def test_gossip_is_taken_in_while_everything_else_has_all_threads_at_work():
         wait_for(lambda: there.gossiped)
 
 
-def test_a_stream_of_gossip_that_breaks_begins_anew_and_all_goes_on(monkeypatch):
+def test_broken_gossip_stream_is_reopened(monkeypatch):
     made = noted(monkeypatch, main, "build_host")
     with running() as make:
         here = make()
@@ -257,7 +257,7 @@ def test_a_stream_of_gossip_that_breaks_begins_anew_and_all_goes_on(monkeypatch)
         wait_for(lambda: last in there.gossiped)
 
 
-def test_a_stream_of_gossip_that_does_not_open_in_time_is_opened_later(monkeypatch):
+def test_gossip_stream_that_times_out_on_opening_is_retried(monkeypatch):
     failed: list[object] = []
     opens = basic_host.BasicHost.new_stream
 
@@ -275,7 +275,7 @@ def test_a_stream_of_gossip_that_does_not_open_in_time_is_opened_later(monkeypat
     assert len(failed) == 2
 
 
-def test_that_a_message_is_here_already_is_told_of_large_ones_alone(monkeypatch):
+def test_idontwant_is_sent_only_for_large_messages(monkeypatch):
     told: list[bytes] = []
 
     async def tell(router, ids, peer):
@@ -294,7 +294,7 @@ def test_that_a_message_is_here_already_is_told_of_large_ones_alone(monkeypatch)
 
 
 @pytest.mark.long
-def test_who_answers_a_hello_and_passes_on_messages_is_credited():
+def test_peer_gains_score_for_answering_hello_and_forwarding_messages():
     with running() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
@@ -307,7 +307,7 @@ def test_who_answers_a_hello_and_passes_on_messages_is_credited():
         wait_for(lambda: credited() >= {"hello_both", "protocol", "mesh_seconds"})
 
 
-def test_what_is_wrong_on_a_topic_is_not_taken_in_and_costs_who_sends_it(monkeypatch):
+def test_invalid_gossip_is_dropped_and_lowers_the_score_of_its_sender(monkeypatch):
     # Nobody passes on what another one has said.
     monkeypatch.setattr(members.MembershipService, "wanted", lambda _: [])
     with running() as make:
@@ -351,7 +351,7 @@ def test_what_is_wrong_on_a_topic_is_not_taken_in_and_costs_who_sends_it(monkeyp
         assert [Envelope.parse(one).sender for one in there.gossiped] == [here.handle, third.handle]
 
 
-def test_who_comes_back_is_connected_again_without_waiting_for_the_librarys_minute():
+def test_returning_peer_is_reconnected_without_the_library_backoff():
     with running() as make:
         there = make()
         here = make(bootstrap=(there.addresses[0],))
@@ -367,7 +367,7 @@ def test_who_comes_back_is_connected_again_without_waiting_for_the_librarys_minu
         wait_for(lambda: there.peer_id in here.met_with)
 
 
-def test_who_ends_is_missed_at_once_though_its_process_goes_on(monkeypatch):
+def test_stopped_host_is_noticed_at_once_although_its_process_lives(monkeypatch):
     # Nor does anybody find out by asking, or because Python has closed what nobody holds any more.
     monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_ping_s=600.0))
     held = noted(monkeypatch, main, "build_host")
@@ -380,7 +380,7 @@ def test_who_ends_is_missed_at_once_though_its_process_goes_on(monkeypatch):
     assert len(held) == 2
 
 
-def test_who_is_slow_to_answer_a_hello_keeps_nothing_else_waiting(monkeypatch):
+def test_slow_hello_reply_blocks_nothing_else(monkeypatch):
     monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_wanted_look_s=0.1))
     greeting, over, looks = threading.Event(), threading.Event(), []
 
@@ -407,7 +407,7 @@ def test_who_is_slow_to_answer_a_hello_keeps_nothing_else_waiting(monkeypatch):
             over.set()
 
 
-def test_of_many_known_sites_those_that_are_connected_are_kept_and_the_others_are_known_all_the_same(
+def test_only_connected_sites_are_kept_dialled_among_many_known_ones(
     monkeypatch,
 ):
     few = replace(NUMBERS, p2p_wanted_max=1, p2p_wanted_look_s=0.1)
@@ -425,7 +425,7 @@ def test_of_many_known_sites_those_that_are_connected_are_kept_and_the_others_ar
 
 
 @pytest.mark.long
-def test_many_that_are_silent_keep_nobody_from_being_dialled(monkeypatch):
+def test_many_unresponsive_peers_do_not_block_dialling_others(monkeypatch):
     many = replace(NUMBERS, p2p_dial_timeout_s=120.0, p2p_redials_at_once=128, p2p_wanted_look_s=0.2)
     monkeypatch.setattr(dialer, "NUMBERS", many)
     monkeypatch.setattr(links, "NUMBERS", many)
@@ -494,7 +494,7 @@ def all_hold(hosts, of, state, timeout_s):
 
 
 @pytest.mark.long
-def test_members_find_each_other_by_one_address_and_say_who_is_suspected_and_gone(monkeypatch):
+def test_members_discover_each_other_from_one_address_and_report_suspect_and_gone(monkeypatch):
     monkeypatch.setattr(members.MembershipService, "announce_leaving", silent)
     with running() as make:
         first = make()
@@ -513,7 +513,7 @@ def test_members_find_each_other_by_one_address_and_say_who_is_suspected_and_gon
 
 
 @pytest.mark.long
-def test_who_was_gone_is_dialled_again_by_those_that_it_does_not_know(monkeypatch):
+def test_returning_member_is_redialled_by_members_it_does_not_know(monkeypatch):
     with running() as make:
         back = make()
         here = make()
@@ -530,7 +530,7 @@ def test_who_was_gone_is_dialled_again_by_those_that_it_does_not_know(monkeypatc
         all_hold((here,), back, "alive", 20)
 
 
-def test_who_is_stopped_says_goodbye_and_is_back_with_its_start(monkeypatch):
+def test_stopped_member_is_marked_left_and_rejoins_at_its_next_start(monkeypatch):
     patient_goodbyes(monkeypatch)
     with running() as make:
         first = make()
@@ -577,7 +577,7 @@ def test_a_host_ends_though_nobody_answers_its_goodbye(monkeypatch):
         assert states(first).get(second.peer_id) != "left"
 
 
-def test_who_is_found_on_the_local_network_has_a_place_however_many_were_there_before(monkeypatch):
+def test_local_peer_is_dialled_however_many_were_discovered_before(monkeypatch):
     monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_wanted_max=2))
     made = noted(monkeypatch, main, "LinkManager")
     with running() as make:

@@ -73,13 +73,13 @@ def sends_twice(host: Opening) -> None:
     trio.run(within)
 
 
-def test_one_stream_that_does_not_open_in_time_silences_nobody():
+def test_one_stream_timeout_does_not_stop_messages_to_a_member():
     host = Opening(trio.TooSlowError())
     sends_twice(host)
     assert kinds(host) == ["ping"]
 
 
-def test_who_does_not_speak_it_is_left_alone():
+def test_peer_without_the_membership_protocol_is_not_retried():
     faults: list[BaseException] = []
 
     async def asks(own, peer, connection):
@@ -98,7 +98,7 @@ def test_who_does_not_speak_it_is_left_alone():
     assert (host.tries, host.written) == (1, [])
 
 
-def test_all_protocols_are_spoken_before_the_host_listens(monkeypatch):
+def test_all_protocols_are_registered_before_the_host_listens(monkeypatch):
     spoken: list[str] = []
 
     def built(plan):
@@ -130,7 +130,7 @@ def test_a_host_ends_though_its_goodbye_fails(monkeypatch):
         make().stop()
 
 
-def test_who_makes_room_is_let_go_and_connects_again_if_it_wants_to(monkeypatch):
+def test_peer_disconnected_to_free_a_slot_can_reconnect(monkeypatch):
     made = noted(monkeypatch, main, "LinkManager")
     with running() as make:
         here = make()
@@ -153,7 +153,7 @@ def test_who_makes_room_is_let_go_and_connects_again_if_it_wants_to(monkeypatch)
         assert made[0].connections(there.peer_id) == kept
 
 
-def test_of_two_that_are_told_of_each_other_one_dials(monkeypatch):
+def test_only_one_of_two_newly_introduced_members_dials(monkeypatch):
     dialled: list[tuple[str, str]] = []
     dial = links.LinkManager._dial
 
@@ -181,7 +181,7 @@ def test_of_two_that_are_told_of_each_other_one_dials(monkeypatch):
         assert all(own < peer for own, peer in between)
 
 
-def test_a_table_is_told_in_messages_that_are_read_however_long_its_members_have_made_their_claims():
+def test_member_table_is_split_into_messages_within_the_size_limit():
     one = MembershipProtocol(MemberClaim("me", 1), random.Random(1), 0.0)
     for number in range(300):
         long = {"id": f'{number:"<160}', "inc": 2**53 - 1, "addr": "\\" * 512, "proof": '"' * 256}

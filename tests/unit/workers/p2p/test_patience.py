@@ -41,15 +41,15 @@ def passes_until_over(seconds: float, *, each_s: float) -> int:
     return turns
 
 
-def test_an_idle_host_waits_as_long_as_it_says() -> None:
+def test_timeout_is_not_extended_on_an_idle_host() -> None:
     assert passes_until_over(5.0, each_s=0.25) == pytest.approx(20, abs=1)
 
 
-def test_a_host_that_rarely_gets_its_turn_waits_longer_but_not_for_ever() -> None:
+def test_timeout_is_extended_up_to_a_limit_on_an_overloaded_host() -> None:
     assert passes_until_over(5.0, each_s=1.0) == pytest.approx(5 * patience.LONGEST, abs=2)
 
 
-def test_what_ends_in_time_is_left_alone() -> None:
+def test_operation_that_finishes_in_time_is_not_cancelled() -> None:
     async def within() -> None:
         with patience.LoadAwareTimeouts().fail_after(1.0) as scope:
             await trio.lowlevel.checkpoint()
@@ -58,7 +58,7 @@ def test_what_ends_in_time_is_left_alone() -> None:
     trio.run(within)
 
 
-def test_a_host_that_is_late_finds_out_all_the_same_that_something_else_is_spoken_there(
+def test_overloaded_host_still_detects_a_protocol_mismatch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     clock, peer_id = MockClock(), PrivateKey.generate().public.peer_id()

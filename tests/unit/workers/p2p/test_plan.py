@@ -23,14 +23,14 @@ def plan(tmp_path, bind="127.0.0.1", **environ):
     return load_host_settings(environ, b"1" * 32, bind=bind, port=9000, swarm_key=tmp_path / "swarm.key")
 
 
-def test_it_listens_where_the_site_does_by_tcp_and_quic(tmp_path):
+def test_host_listens_on_the_site_address_over_tcp_and_quic(tmp_path):
     assert plan(tmp_path).listen == ("/ip4/127.0.0.1/tcp/9000", "/ip4/127.0.0.1/udp/9000/quic-v1")
     assert plan(tmp_path, bind="::").listen[0] == "/ip6/::/tcp/9000"
     assert plan(tmp_path, bind="dms.example.org").listen[0] == "/ip4/0.0.0.0/tcp/9000"
     assert plan(tmp_path, DMS_P2P_LISTEN="/ip4/192.0.2.1/tcp/1").listen == ("/ip4/192.0.2.1/tcp/1",)
 
 
-def test_a_private_network_is_of_tcp_alone(tmp_path):
+def test_private_network_uses_only_tcp(tmp_path):
     (tmp_path / "swarm.key").write_text(KEY)
     found = plan(tmp_path)
     assert (found.psk, found.listen) == ("0a" * 32, ("/ip4/127.0.0.1/tcp/9000",))
@@ -39,7 +39,7 @@ def test_a_private_network_is_of_tcp_alone(tmp_path):
         plan(tmp_path)
 
 
-def test_a_wrong_address_is_named_with_its_variable(tmp_path):
+def test_invalid_address_error_names_its_variable(tmp_path):
     with pytest.raises(Refusal, match="DMS_P2P_BOOTSTRAP: '/ip4/x'"):
         plan(tmp_path, DMS_P2P_BOOTSTRAP=f"/ip4/192.0.2.1/tcp/1/p2p/{PEER}, /ip4/x")
     assert plan(tmp_path, BOOTSTRAP_PEERS=f"/p2p/{PEER}").bootstrap == (f"/p2p/{PEER}",)
@@ -53,7 +53,7 @@ def test_mdns_can_be_turned_off(tmp_path):
     assert plan(tmp_path, DMS_P2P_MDNS="on").mdns
 
 
-def test_others_are_told_of_interfaces_that_lead_to_other_machines():
+def test_only_non_loopback_interfaces_are_announced_if_there_are_any():
     interfaces = [
         ("lo", "127.0.0.1"),
         ("eth0", "192.0.2.7"),
@@ -70,7 +70,7 @@ def test_others_are_told_of_interfaces_that_lead_to_other_machines():
     )
 
 
-def test_a_busy_port_is_replaced_by_a_free_one_that_stays(tmp_path):
+def test_busy_port_is_replaced_by_a_free_one_that_is_remembered(tmp_path):
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -92,11 +92,11 @@ async def read(data, most, parts=7):
 
 
 @given(st.binary(max_size=300))
-async def test_a_message_comes_out_as_it_went_in(data):
+async def test_length_prefixed_message_round_trips(data):
     assert await read(prefix_with_length(data), 300) == data
 
 
-async def test_what_is_too_large_or_broken_off_is_no_message():
+async def test_oversized_or_truncated_frame_is_rejected():
     assert await read(b"", 10) is None
     for data, reason in (
         (prefix_with_length(b"x" * 11), "too large"),
@@ -108,7 +108,7 @@ async def test_what_is_too_large_or_broken_off_is_no_message():
             await read(data, 10)
 
 
-def test_pauses_grow_to_a_limit_and_begin_anew():
+def test_backoff_grows_to_a_limit_and_resets():
     backoff = Backoff(1.0, 8.0)
     pauses = []
     for _ in range(6):

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 KEY, ANOTHER = "a1" * 32, "b2" * 32
 
 
-def test_hosts_of_one_key_talk_and_gossip_and_all_others_are_kept_out():
+def test_only_hosts_with_the_same_swarm_key_can_connect_and_gossip():
     with running() as make:
         one = make(psk=KEY, tcp_alone=True)
         two = make(psk=KEY, tcp_alone=True, bootstrap=(one.addresses[0],))

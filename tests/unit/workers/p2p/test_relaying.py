@@ -72,7 +72,7 @@ def straight(here: Running, there: Running) -> bool:
     return not row["relay"] and len(row["topics"]) == 4
 
 
-def test_two_that_do_not_reach_each_other_talk_through_a_third() -> None:
+def test_unreachable_hosts_communicate_through_a_relay() -> None:
     with running() as make:
         relay = make()
         here, there = walled(make, relay), walled(make, relay)
@@ -97,7 +97,7 @@ def test_two_that_do_not_reach_each_other_talk_through_a_third() -> None:
 
 
 @pytest.mark.long
-def test_nobody_carries_for_strangers_nor_when_told_not_to() -> None:
+def test_relay_refuses_unknown_peers_and_can_be_disabled() -> None:
     with running() as make:
         relay, other = make(), make(relay=False)
         here = walled(make, relay)
@@ -114,7 +114,7 @@ def test_nobody_carries_for_strangers_nor_when_told_not_to() -> None:
 
 
 @pytest.mark.long
-def test_the_way_without_a_relay_is_taken_when_there_is_one() -> None:
+def test_direct_connection_replaces_the_relay_when_available() -> None:
     with running() as make:
         relay = make()
         here, there = walled(make, relay), walled(make, relay)
@@ -131,7 +131,7 @@ def test_the_way_without_a_relay_is_taken_when_there_is_one() -> None:
 
 
 @pytest.mark.long
-def test_a_way_through_the_relay_that_the_other_opens_during_the_change_ends_too(
+def test_relayed_connection_opened_during_the_upgrade_is_closed_too(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     close = dialer.Dialer._close
@@ -159,7 +159,7 @@ def test_a_way_through_the_relay_that_the_other_opens_during_the_change_ends_too
         wait_for(partial(gossiping, here, there), what="gossip in both directions")
 
 
-def test_gossip_goes_on_if_a_host_learns_of_a_lost_connection_only_after_the_next_one_is_there(
+def test_gossip_continues_if_a_disconnect_is_noticed_after_the_reconnect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     handle_losses = reader.PacedPubsub.handle_dead_peer_queue
@@ -219,7 +219,7 @@ def nameless(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[bytes]]:
 
 
 @pytest.mark.long
-def test_a_name_that_cannot_be_looked_up_ends_neither_the_host_nor_the_way_round(
+def test_unresolvable_name_breaks_neither_the_host_nor_relaying(
     nameless: list[bytes],
 ) -> None:
     named = "/dns4/two.example/tcp/1"
@@ -243,7 +243,7 @@ def test_a_name_that_cannot_be_looked_up_ends_neither_the_host_nor_the_way_round
 
 
 @pytest.mark.long
-def test_a_relay_that_talks_nonsense_hides_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_malformed_relay_response_does_not_hide_other_relays(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[str] = []
     through = dialer.connect_through_relay
 

@@ -36,7 +36,7 @@ def test_each_site_answers_a_broadcast_to_its_author_alone() -> None:
 
 
 @pytest.mark.parametrize("few", [{"p2p_gossip_replies_burst": 2}, {"p2p_gossip_replies_of_all": 0}])
-def test_what_is_beyond_the_bounds_is_left_out_and_counted(
+def test_broadcast_replies_beyond_the_limits_are_dropped_and_counted(
     monkeypatch: pytest.MonkeyPatch, few: dict[str, int]
 ) -> None:
     monkeypatch.setattr(replying, "NUMBERS", replace(NUMBERS, p2p_gossip_replies_per_s=0.001, **few))

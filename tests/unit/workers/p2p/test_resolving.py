@@ -41,7 +41,7 @@ def host_with(make: Any, monkeypatch: pytest.MonkeyPatch, *listed: str) -> Runni
     return host
 
 
-def test_the_right_peer_is_found_among_others_and_by_the_way_that_works(
+def test_dnsaddr_resolves_to_the_right_peer_and_a_working_transport(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with running() as make, socket.create_server(("127.0.0.1", 0)) as silent:
@@ -63,7 +63,7 @@ def test_the_right_peer_is_found_among_others_and_by_the_way_that_works(
         assert here.peers()[there.peer_id]["addresses"] == [place]
 
 
-def test_a_name_that_lists_nothing_for_a_peer_is_said_to_lead_nowhere(
+def test_dnsaddr_without_an_entry_for_the_peer_fails_at_the_resolve_step(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with running() as make:

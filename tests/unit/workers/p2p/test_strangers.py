@@ -46,7 +46,7 @@ def answers(host, other):
 
 
 @pytest.mark.parametrize("way", [0, 1])
-def test_connections_that_have_ended_take_no_place(monkeypatch, way):
+def test_closed_connections_free_their_slots(monkeypatch, way):
     async def leaves(host, peer, connection):
         await connection.close()
 
@@ -61,7 +61,7 @@ def test_connections_that_have_ended_take_no_place(monkeypatch, way):
         assert answers(host, make())
 
 
-def test_whom_this_site_dials_has_a_place_when_others_have_taken_all_of_theirs(monkeypatch):
+def test_outbound_dial_succeeds_when_inbound_slots_are_full(monkeypatch):
     monkeypatch.setattr(building, "NUMBERS", replace(NUMBERS, p2p_connections_in_max=2))
     with running() as make:
         host = make()
@@ -75,7 +75,7 @@ def test_whom_this_site_dials_has_a_place_when_others_have_taken_all_of_theirs(m
         assert answers(late, host)
 
 
-def test_one_public_address_has_its_share_of_connections_and_this_machine_is_not_counted(monkeypatch):
+def test_connections_are_limited_per_public_address_but_not_for_loopback(monkeypatch):
     monkeypatch.setattr(bounding, "NUMBERS", replace(NUMBERS, p2p_connections_of_address=2))
     closed: list[str] = []
 
@@ -105,7 +105,7 @@ def test_one_public_address_has_its_share_of_connections_and_this_machine_is_not
     assert closed == ["9.9.9.9", "2620:fe::10", "2620:fe::10"]
 
 
-def test_a_protocol_whose_name_is_no_text_ends_its_stream_alone():
+def test_non_text_protocol_name_closes_only_its_stream():
     async def asks(host, peer, connection):
         stream = await connection.new_stream()
         for said in (b"/multistream/1.0.0\n", b"\xff\xfe\n"):
@@ -119,7 +119,7 @@ def test_a_protocol_whose_name_is_no_text_ends_its_stream_alone():
         assert not host.ended
 
 
-def test_what_fails_even_while_it_is_ended_ends_nothing_else():
+def test_error_while_closing_a_stream_or_connection_is_contained():
     async def fails(*_):
         raise RuntimeError("it is broken")
 
@@ -133,7 +133,7 @@ def test_what_fails_even_while_it_is_ended_ends_nothing_else():
     trio.run(network._do_handle_inbound_connection, broken, "/ip4/127.0.0.1/tcp/1", None)
 
 
-def test_streams_that_say_nothing_take_one_peers_share_and_never_all(monkeypatch):
+def test_silent_streams_are_limited_per_peer(monkeypatch):
     few = replace(NUMBERS, p2p_streams_of_peer=2, p2p_streams_in_max=3)
     monkeypatch.setattr(bounding, "NUMBERS", few)
     ended: list[str] = []
@@ -167,7 +167,7 @@ def test_streams_that_say_nothing_take_one_peers_share_and_never_all(monkeypatch
     trio.run(streams)
 
 
-def test_a_member_has_one_stream_the_newest(monkeypatch):
+def test_only_the_newest_membership_stream_of_a_peer_is_kept(monkeypatch):
     async def opens(own, peer, connection):
         first = await own.new_stream(peer, [members.PROTOCOL])
         await first.write(prefix_with_length(b'{"kind": "ping", "seq": 1}'))
@@ -182,7 +182,7 @@ def test_a_member_has_one_stream_the_newest(monkeypatch):
         strangers.stranger(host.addresses[0], opens)
 
 
-def test_a_member_that_asks_for_somebody_who_cannot_be_ends_nothing():
+def test_member_request_for_an_invalid_peer_id_does_not_stop_the_host():
     async def asks(own, peer, connection):
         asked = trio.Event()
 
@@ -206,7 +206,7 @@ def test_a_member_that_asks_for_somebody_who_cannot_be_ends_nothing():
         assert not host.ended
 
 
-def test_who_sends_on_while_nothing_of_it_is_read_is_disconnected():
+def test_peer_that_keeps_sending_unread_data_is_disconnected():
     with running() as make:
         host = make()
 
@@ -234,7 +234,7 @@ async def pings(own, peer, count):
     await stream.write(b"".join(prefix_with_length(b'{"kind": "ping", "seq": %d}' % n) for n in range(count)))
 
 
-def test_who_has_gone_without_a_word_is_said_hello_to_no_more(monkeypatch):
+def test_silently_departed_peer_is_no_longer_greeted(monkeypatch):
     async def leaves(own, peer, connection):
         await trio.to_thread.run_sync(wait_for, lambda: engine.joining)
         await connection.close()
@@ -246,7 +246,7 @@ def test_who_has_gone_without_a_word_is_said_hello_to_no_more(monkeypatch):
         wait_for(lambda: not engine.joining)
 
 
-def test_a_members_messages_wait_for_their_turn(monkeypatch):
+def test_membership_messages_are_rate_limited(monkeypatch):
     few = replace(NUMBERS, member_messages_of_peer_per_s=20.0, member_messages_of_peer_burst=5)
     monkeypatch.setattr(members, "NUMBERS", few)
 
@@ -262,7 +262,7 @@ def test_a_members_messages_wait_for_their_turn(monkeypatch):
         strangers.stranger(host.addresses[0], floods)
 
 
-def test_answers_that_nobody_takes_wait_in_no_great_number(monkeypatch):
+def test_pending_unread_replies_are_bounded(monkeypatch):
     monkeypatch.setattr(members, "NUMBERS", replace(NUMBERS, member_sends_waiting_max=10))
     tasks: list[int] = []
 
@@ -283,7 +283,7 @@ def test_answers_that_nobody_takes_wait_in_no_great_number(monkeypatch):
     assert tasks[0] < 300
 
 
-def test_what_a_stranger_says_of_other_topics_and_hosts_is_not_kept_nor_followed(monkeypatch):
+def test_gossip_control_about_other_topics_and_hosts_is_ignored(monkeypatch):
     made = noted(monkeypatch, main, "build_host")
 
     async def prunes(own, peer, connection):
@@ -303,7 +303,7 @@ def test_what_a_stranger_says_of_other_topics_and_hosts_is_not_kept_nor_followed
         assert third.peer_id not in host.peers()
 
 
-def test_a_members_proof_that_it_is_there_is_none_that_it_leaves():
+def test_alive_signature_is_not_valid_for_a_leave_claim():
     key = PrivateKey.generate()
     here = MemberClaim(key.public.peer_id(), 7, address="/ip4/192.0.2.1/tcp/9000")
     here = replace(here, proof=members.sign_member_claim(key, here))
@@ -314,7 +314,7 @@ def test_a_members_proof_that_it_is_there_is_none_that_it_leaves():
     assert members.is_claim_signed(replace(left, proof=members.sign_member_claim(key, left)))
 
 
-def test_who_asks_for_the_whole_table_waits_as_long_as_for_what_it_draws(monkeypatch):
+def test_full_member_table_request_is_rate_limited_by_response_size(monkeypatch):
     few = replace(NUMBERS, member_messages_of_peer_per_s=20.0, member_messages_of_peer_burst=5)
     monkeypatch.setattr(members, "NUMBERS", few)
 
@@ -337,7 +337,7 @@ def test_who_asks_for_the_whole_table_waits_as_long_as_for_what_it_draws(monkeyp
         strangers.stranger(host.addresses[0], asks)
 
 
-def test_nobody_keeps_anything_in_the_dht_nor_all_of_its_places(monkeypatch):
+def test_peer_cannot_store_values_in_the_dht_or_exhaust_its_slots(monkeypatch):
     monkeypatch.setattr(routing, "NUMBERS", replace(NUMBERS, p2p_dht_streams_max=3))
     made = noted(monkeypatch, main, "build_host")
     answered = []
@@ -375,7 +375,7 @@ def test_nobody_keeps_anything_in_the_dht_nor_all_of_its_places(monkeypatch):
         assert answers(host, make())
 
 
-def test_a_neighbour_that_wants_messages_no_more_does_not_count_as_a_flood(monkeypatch):
+def test_idontwant_messages_do_not_count_as_a_flood(monkeypatch):
     few = replace(NUMBERS, p2p_gossip_read_per_s=0.01, p2p_gossip_read_burst=20)
     monkeypatch.setattr(guarding, "NUMBERS", few)
     reasons = {}

@@ -27,7 +27,7 @@ streams = pytest.importorskip("workers.p2p.loop.connections.streams")
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
-def test_a_message_of_three_windows_arrives() -> None:
+def test_message_larger_than_the_flow_control_window_arrives() -> None:
     with running() as make:
         here = make(tcp_alone=True)
         there = make(tcp_alone=True, bootstrap=(here.addresses[0],))
@@ -59,7 +59,7 @@ def test_pings_go_over_one_stream_of_each_connection(monkeypatch: pytest.MonkeyP
     assert len(opened) <= 4
 
 
-def test_a_new_stream_names_its_protocol_with_the_greeting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_stream_sends_its_protocol_with_the_multistream_header(monkeypatch: pytest.MonkeyPatch) -> None:
     written: list[bytes] = []
     write = yamux.YamuxStream.write
 
@@ -75,7 +75,7 @@ def test_a_new_stream_names_its_protocol_with_the_greeting(monkeypatch: pytest.M
     assert b"\x13/multistream/1.0.0\n\x1aactor/root/messages/0.0.1\n" in written
 
 
-def test_a_writer_that_is_cancelled_at_any_step_leaves_the_connection_whole(monkeypatch):
+def test_cancelled_write_leaves_the_connection_usable(monkeypatch):
     made = noted(monkeypatch, main, "build_host")
     with running() as make:
         here = make(tcp_alone=True)
@@ -103,7 +103,7 @@ def test_a_writer_that_is_cancelled_at_any_step_leaves_the_connection_whole(monk
         assert made[0].host.get_network().get_connections() == before
 
 
-def test_a_write_that_a_peer_never_takes_ends_soon_after_its_callers_limit():
+def test_blocked_write_ends_soon_after_the_caller_timeout():
     async def stalled():
         ours, _theirs = trio.testing.lockstep_stream_pair()
         with trio.move_on_after(2) as caller:

@@ -12,7 +12,7 @@ from tests.unit.workers.p2p.running import running
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
-def test_who_comes_and_what_is_refused_is_told():
+def test_site_is_notified_of_new_connections_and_refusals():
     with running() as make:
         here, there = make(), make()
         here.send_envelope(there.addresses[0], here.envelope(there.handle))

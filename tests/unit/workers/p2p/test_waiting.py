@@ -53,7 +53,7 @@ def test_topics_take_turns_and_nothing_is_lost_below_the_bound(topics):
     assert [peer for _, peer in found[:urgent]] == [REVOCATION] * urgent
 
 
-def test_what_many_ask_for_at_once_is_done_at_once_and_once_more():
+def test_concurrent_requests_run_once_immediately_and_once_more_later():
     done: list[float] = []
     begun, goes_on = threading.Event(), threading.Event()
 

@@ -48,7 +48,7 @@ def test_the_files_of_a_killed_benchmark_are_deleted_by_the_next(tmp_path: Path)
 
 
 @pytest.mark.parametrize("tools", ["absent", "broken"])
-def test_every_figure_is_there_and_says_how(tmp_path: Path, tools: str) -> None:
+def test_every_benchmark_figure_has_a_value_and_method(tmp_path: Path, tools: str) -> None:
     if tools == "broken":
         for name in ("sysbench", "fio"):
             (tmp_path / name).write_text("#!/bin/sh\nexit 1\n")
@@ -65,7 +65,7 @@ def test_every_figure_is_there_and_says_how(tmp_path: Path, tools: str) -> None:
     assert not list(tmp_path.glob("benchmark-*"))
 
 
-def test_no_gpu_has_no_figure_and_a_silent_one_says_so(tmp_path: Path) -> None:
+def test_gpu_figure_is_omitted_without_a_gpu_and_an_error_if_unsupported(tmp_path: Path) -> None:
     def fails(*_: Any) -> None:
         raise NvmlError("not supported")
 
@@ -79,7 +79,7 @@ def test_no_gpu_has_no_figure_and_a_silent_one_says_so(tmp_path: Path) -> None:
     assert silent["gpu_memory"] == {"error": "not supported"}
 
 
-def test_copies_in_the_gpus_memory_are_read_as_bandwidth_or_refused() -> None:
+def test_gpu_copy_output_is_parsed_as_bandwidth_or_rejected() -> None:
     read = benchmark.parse_gpu_copy_output('{"size_bytes": 1073741824, "copies": 1000, "seconds": 0.8}')
     assert read["value"] == pytest.approx(2 * (1 << 30) * 1000 / 0.8)
     assert "1024 MiB" in read["method"]
@@ -88,7 +88,7 @@ def test_copies_in_the_gpus_memory_are_read_as_bandwidth_or_refused() -> None:
             benchmark.parse_gpu_copy_output(text)
 
 
-def test_the_gpus_program_says_which_part_of_the_driver_refused(tmp_path: Path) -> None:
+def test_gpu_benchmark_names_the_driver_part_that_failed(tmp_path: Path) -> None:
     with pytest.raises(gpu_copies.DriverError, match="no-such-driver"):
         gpu_copies.load_cuda_driver("no-such-driver.so")
     program = [sys.executable, "-I", gpu_copies.__file__, "0.1"]

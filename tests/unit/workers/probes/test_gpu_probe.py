@@ -104,14 +104,14 @@ class StandIn:
         return SimpleNamespace(busId=f"00000000:0{handle + 1}:00.0".encode())
 
 
-def test_the_stand_in_has_the_names_of_the_real_module() -> None:
+def test_fake_nvml_uses_the_names_of_the_real_module() -> None:
     names = [name for name in dir(StandIn) if name.lower().startswith("nvml")]
     assert len(names) == 27
     assert all(hasattr(pynvml, name) for name in names)
     assert issubclass(pynvml.NVMLError_LibraryNotFound, pynvml.NVMLError)
 
 
-def test_nvidia_cards_with_their_identity_and_use(tmp_path: Path) -> None:
+def test_nvidia_cards_are_listed_with_identity_and_usage(tmp_path: Path) -> None:
     library = StandIn()
     first, second = list_gpu_uses(library, tmp_path)
     assert (first.gpu.index, first.gpu.vendor, first.gpu.model) == (0, "NVIDIA", "NVIDIA A10")
@@ -151,7 +151,7 @@ class Sliced(StandIn):
         return "GPU-1" if handle == 1 else f"MIG-{handle[-1]}"
 
 
-def test_slices_take_the_place_of_their_card(tmp_path: Path) -> None:
+def test_mig_slices_replace_their_card(tmp_path: Path) -> None:
     found = [use.gpu for use in list_gpu_uses(Sliced(), tmp_path)]
     assert [(gpu.index, gpu.uuid, gpu.vram_bytes // GIB) for gpu in found] == [
         (2, "MIG-0", 5),
@@ -183,7 +183,7 @@ class Spark(StandIn):
         return [SimpleNamespace(pid=7, usedGpuMemory=GIB), SimpleNamespace(pid=8, usedGpuMemory=None)]
 
 
-def test_a_gpu_without_memory_of_its_own_has_that_of_the_machine(tmp_path: Path) -> None:
+def test_unified_memory_gpu_reports_system_memory(tmp_path: Path) -> None:
     (use,) = list_gpu_uses(Spark(), tmp_path)
     assert (use.gpu.vram_bytes, use.vram_used_bytes) == (psutil.virtual_memory().total, GIB)
     assert Gpu.parse(use.gpu.document()) == use.gpu
@@ -196,11 +196,11 @@ def test_a_lost_card_does_not_hide_the_other(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("error", [StandIn.NVMLError_LibraryNotFound(), StandIn.NVMLError("driver mismatch")])
-def test_no_driver_is_no_gpu_and_no_error(tmp_path: Path, error: Exception) -> None:
+def test_missing_driver_gives_no_gpus_and_no_error(tmp_path: Path, error: Exception) -> None:
     assert list_gpu_uses(StandIn(init_error=error), tmp_path) == ()
 
 
-def test_the_real_library_without_a_driver(tmp_path: Path) -> None:
+def test_real_nvml_library_does_not_raise_without_a_driver(tmp_path: Path) -> None:
     assert isinstance(list_gpu_uses(drm=tmp_path), tuple)
 
 
@@ -214,7 +214,7 @@ def card(drm: Path, name: str, address: str, files: dict[str, str]) -> None:
     (drm / name / "device").symlink_to(device)
 
 
-def test_amd_and_intel_as_far_as_sysfs_tells(tmp_path: Path) -> None:
+def test_amd_and_intel_gpus_are_read_from_sysfs(tmp_path: Path) -> None:
     drm = tmp_path / "drm"
     amd = {
         "vendor": "0x1002",

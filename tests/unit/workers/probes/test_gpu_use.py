@@ -26,7 +26,7 @@ class Working(StandIn):
         return [SimpleNamespace(pid=7, usedGpuMemory=GIB), SimpleNamespace(pid=8, usedGpuMemory=2 * GIB)]
 
 
-def test_the_name_is_the_real_module_s() -> None:
+def test_process_query_function_exists_in_the_real_nvml_module() -> None:
     assert hasattr(pynvml, "nvmlDeviceGetComputeRunningProcesses_v3")
 
 
@@ -38,14 +38,14 @@ def test_an_allocation_gets_its_own_memory_and_the_load_of_the_card() -> None:
     assert library.open == 0
 
 
-def test_a_driver_that_names_no_memory_leaves_it_untold() -> None:
+def test_allocation_gpu_memory_is_unknown_if_the_driver_does_not_report_it() -> None:
     (portion,) = take_gpu_snapshot(Working()).compute_portions([Gpu(uuid="GPU-1")], (9,))
     assert portion["vram_used_bytes"] is None
     assert portion["vram_used_by_all_bytes"] == GIB
     assert portion["busy_percent"] is None
 
 
-def test_a_lost_card_and_no_driver_are_no_error() -> None:
+def test_lost_card_or_missing_driver_gives_no_usage_and_no_error() -> None:
     assert take_gpu_snapshot(Working(broken=0)).compute_portions([HELD], (7,)) == []
     none = Working(init_error=StandIn.NVMLError_LibraryNotFound())
     assert take_gpu_snapshot(none).compute_portions([HELD], (7,)) == []

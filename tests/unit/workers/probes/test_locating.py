@@ -49,19 +49,19 @@ def file(tmp_path, monkeypatch):
     return path
 
 
-def test_a_place_is_read_in_either_form(file):
+def test_location_is_read_from_both_geoip_record_formats(file):
     assert geoip.geolocate_address(file, "9.9.9.9") == (SWISS, [47.4, 8.6])
     assert geoip.geolocate_address(file, "6.1.2.3") == ({"city": "Tokyo"}, [35.7, 139.7])
     assert geoip.geolocate_address(file, "1.1.1.1") == geoip.geolocate_address(file, "7.7.7.7") == ({}, [])
 
 
-def test_the_middle_of_a_country_and_a_guess_are_no_coordinates(file):
+def test_country_centroid_and_imprecise_location_give_no_coordinates(file):
     assert geoip.geolocate_address(file, "8.1.2.3") == ({"continent": "North America", "country": "US"}, [])
     assert geoip.geolocate_address(file, "5.1.2.3") == ({"city": "Perth"}, [])
     assert geoip.geolocate_address(file, "4.1.2.3") == ({"city": "Nowhere"}, [])
 
 
-def test_a_file_that_is_no_database_is_said_to_be_none(tmp_path):
+def test_invalid_geoip_database_is_refused(tmp_path):
     for path in (tmp_path / "missing.mmdb", tmp_path / "text.mmdb"):
         if path.name == "text.mmdb":
             path.write_text("no database")
@@ -97,7 +97,7 @@ def located(monkeypatch, address: str, count: int) -> Node:
 
 
 @databases
-def test_enough_observers_tell_where_it_is_and_bids_use_that(here, file, monkeypatch):
+def test_location_needs_enough_observers_and_is_used_for_bids(here, file, monkeypatch):
     node = located(monkeypatch, "9.9.9.9", 2)
     assert place_of(node) == {}
     assert "fewer than 3" in describe_location_source(node)["detail"]
@@ -117,7 +117,7 @@ def test_enough_observers_tell_where_it_is_and_bids_use_that(here, file, monkeyp
 
 
 @databases
-def test_what_the_owner_says_wins_and_all_of_it_is_shown(here, file, monkeypatch):
+def test_configured_location_overrides_the_observed_one(here, file, monkeypatch):
     located(monkeypatch, "9.9.9.9", 5)
 
     def asked(path: str, **payload: Any) -> dict[str, Any]:
@@ -134,7 +134,7 @@ def test_what_the_owner_says_wins_and_all_of_it_is_shown(here, file, monkeypatch
 
 
 @databases
-def test_coordinates_are_told_with_the_observed_place_and_with_no_other(here, file, monkeypatch):
+def test_observed_coordinates_are_reported_only_with_the_observed_location(here, file, monkeypatch):
     node = located(monkeypatch, "9.9.9.9", 3)
 
     def told() -> list[str]:
@@ -176,7 +176,7 @@ def test_an_owner_sets_coordinates_with_their_city(here):
 @pytest.mark.parametrize(
     ("address", "said"), [("10.0.0.1", "fewer than 3"), ("7.7.7.7", "does not know 7.7.7.7")]
 )
-def test_what_cannot_be_known_says_why_and_how_to_set_it(here, file, monkeypatch, address, said):
+def test_unknown_location_reports_the_reason_and_how_to_set_it(here, file, monkeypatch, address, said):
     found = describe_location_source(located(monkeypatch, address, 4))
     assert found["from"] == "unknown"
     assert said in found["detail"]
@@ -184,6 +184,6 @@ def test_what_cannot_be_known_says_why_and_how_to_set_it(here, file, monkeypatch
 
 
 @databases
-def test_without_a_database_nothing_is_asked(here, monkeypatch):
+def test_missing_geoip_database_is_reported_with_its_variable(here, monkeypatch):
     monkeypatch.delenv(geoip.VARIABLE, raising=False)
     assert geoip.VARIABLE in describe_location_source(located(monkeypatch, "9.9.9.9", 4))["detail"]

@@ -18,7 +18,7 @@ from workers.probes.network import detect_own_address, is_port_busy
 from workers.probes.ports import describe_busy_ports, describe_port_holder, list_site_ports
 
 
-def test_the_machine_is_measured(tmp_path: Path) -> None:
+def test_hardware_facts_and_usage_of_this_machine_are_plausible(tmp_path: Path) -> None:
     probe = MachineProbe(tmp_path / "not" / "yet")
     facts = HardwareFacts.parse(probe.hardware())
     used = MachineUsage.parse(probe.usage())
@@ -31,7 +31,7 @@ def test_the_machine_is_measured(tmp_path: Path) -> None:
     assert MachineUsage.parse(used.document()) == used
 
 
-def test_all_cores_are_no_more_than_busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cpu_usage_is_capped_at_100_percent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     probe, before = MachineProbe(tmp_path), psutil.cpu_times()
     after = before._replace(user=before.user + 9, iowait=before.iowait - 1)
     monkeypatch.setattr(probe, "_before", before)
@@ -40,7 +40,9 @@ def test_all_cores_are_no_more_than_busy(tmp_path: Path, monkeypatch: pytest.Mon
     assert MachineUsage.parse(probe.usage()).cpu_percent == 100
 
 
-def test_a_machine_is_found_at_the_address_that_it_was_given_or_has(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_own_address_is_the_configured_one_or_a_non_loopback_interface(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     for said, host in (
         ("https://two.example.org:8443,https://x", "two.example.org"),
         ("10.0.0.2", "10.0.0.2"),
@@ -75,7 +77,9 @@ def test_a_port_in_use_is_named_with_its_process() -> None:
     assert describe_port_holder(port, names=True) == describe_busy_ports([port]) == ""
 
 
-def test_the_site_knows_the_ports_that_it_needs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_site_ports_list_the_ports_that_the_site_itself_needs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     home = Home(tmp_path)
     home.path("run").mkdir()
     home.path("run", "last.json").write_text('{"port": 8765}')
@@ -95,7 +99,7 @@ def group(root: Path, files: dict[str, str]) -> None:
         (root / name).write_text(text)
 
 
-def test_version_2_limits_count_from_every_level(tmp_path: Path) -> None:
+def test_cgroup_v2_limits_are_read_from_every_ancestor(tmp_path: Path) -> None:
     root, proc = tmp_path / "cgroup", tmp_path / "proc"
     proc.write_text("0::/system/job\n")
     group(
@@ -114,7 +118,7 @@ def test_version_2_limits_count_from_every_level(tmp_path: Path) -> None:
     assert cgroup.read_memory_used_bytes(root, proc) == 600_000_000
 
 
-def test_version_1_limits(tmp_path: Path) -> None:
+def test_cgroup_v1_memory_limit_and_usage_are_read(tmp_path: Path) -> None:
     root, proc = tmp_path / "cgroup", tmp_path / "proc"
     proc.write_text("5:memory:/job\n2:cpu,cpuacct:/job\n0::/\n")
     group(
@@ -133,7 +137,7 @@ def test_version_1_limits(tmp_path: Path) -> None:
     assert cgroup.read_memory_used_bytes(root, proc) == 350
 
 
-def test_no_limit_is_no_number(tmp_path: Path) -> None:
+def test_missing_cgroup_limits_read_as_none(tmp_path: Path) -> None:
     proc = tmp_path / "proc"
     proc.write_text("0::/\n")
     assert cgroup.read_cpu_limit_centicores(tmp_path, proc) is None
@@ -141,7 +145,7 @@ def test_no_limit_is_no_number(tmp_path: Path) -> None:
     assert cgroup.read_memory_used_bytes(tmp_path, proc) is None
 
 
-def test_a_machine_that_tells_little_about_its_cpu(tmp_path: Path) -> None:
+def test_cpu_traits_are_derived_from_sparse_cpu_info(tmp_path: Path) -> None:
     traits = cpu.read_cpu_traits(tmp_path / "cpuinfo", tmp_path)
     assert traits.architectures
     assert traits.cache_bytes == 0
@@ -150,7 +154,7 @@ def test_a_machine_that_tells_little_about_its_cpu(tmp_path: Path) -> None:
     assert (arm.vendors, arm.models) == (frozenset({"ARM"}), frozenset({"Neoverse-N1"}))
 
 
-def test_the_disk_with_less_room_counts_whether_volumes_or_containers_are_on_it(
+def test_free_disk_is_the_minimum_of_the_volume_and_container_disks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home, engine = tmp_path / "home", tmp_path / "engine"

@@ -132,7 +132,7 @@ def text(row: Allocation, **query: Any) -> bytes:
 WHOLE = b"".join(line for _, _, line in LINES)
 
 
-def test_a_log_comes_in_parts_and_is_rendered_here(row: Allocation, there: Provider) -> None:
+def test_remote_log_is_fetched_in_parts_and_filtered_locally(row: Allocation, there: Provider) -> None:
     assert text(row) == WHOLE
     assert [what for what, _ in there.asked] == ["logs"] * 4
     assert there.asked[0][1]["AllocName"] == "here.one"
@@ -142,7 +142,7 @@ def test_a_log_comes_in_parts_and_is_rendered_here(row: Allocation, there: Provi
     assert text(row, follow=True) == WHOLE
 
 
-def test_what_is_asked_for_reaches_the_site(row: Allocation, there: Provider) -> None:
+def test_log_options_are_forwarded_to_the_remote_site(row: Allocation, there: Provider) -> None:
     since = timezone.now()
     text(row, stream="stderr", tail=5, since=since, attempt=-1)
     asked = there.asked[0][1]
@@ -150,7 +150,7 @@ def test_what_is_asked_for_reaches_the_site(row: Allocation, there: Provider) ->
     assert asked["Since"] == since.isoformat()
 
 
-def test_a_site_that_cannot_be_reached_is_named_at_once(row: Allocation, there: Provider) -> None:
+def test_unreachable_or_refusing_site_fails_the_log_request_at_once(row: Allocation, there: Provider) -> None:
     there.failures = [Unreachable("connect", "no connection to there") for _ in range(9)]
     with pytest.raises(Unreachable, match="no connection"):
         AllocationLogs().read(row.pk, LogQuery())
@@ -160,7 +160,7 @@ def test_a_site_that_cannot_be_reached_is_named_at_once(row: Allocation, there: 
         AllocationLogs().read(row.pk, LogQuery())
 
 
-def test_a_follower_goes_on_where_it_was_once_the_site_is_back(row: Allocation, there: Provider) -> None:
+def test_log_follower_resumes_at_its_position_after_an_outage(row: Allocation, there: Provider) -> None:
     chunks = AllocationLogs().read(row.pk, LogQuery(follow=True))
     found = next(chunks)
     there.failures = [Unreachable("connect", "no connection") for _ in range(3)]
@@ -177,7 +177,7 @@ def test_attempt_on_an_unreachable_site_is_not_reported_as_unknown(row: Allocati
         text(row, attempt=2)
 
 
-def test_the_log_of_what_has_ended_is_kept_here(row: Allocation, there: Provider) -> None:
+def test_log_of_an_ended_remote_allocation_is_stored_locally(row: Allocation, there: Provider) -> None:
     part = Part.objects.get()
     told = {"name": "one", "node": "here", "status": "completed", "attempt": 1, "exit_code": 0}
     told["ended_at"] = timezone.now().isoformat()
@@ -196,7 +196,7 @@ def test_the_log_of_what_has_ended_is_kept_here(row: Allocation, there: Provider
 
 
 @pytest.mark.parametrize("goes_on", [False, True])
-def test_a_site_that_never_ends_a_log_is_not_asked_for_ever(
+def test_endless_remote_log_is_not_fetched_forever(
     row: Allocation, there: Provider, monkeypatch: pytest.MonkeyPatch, goes_on: bool
 ) -> None:
     monkeypatch.setattr(logs, "NUMBERS", replace(NUMBERS, log_max_bytes=2 * logs.PART_MIN_BYTES))
@@ -212,7 +212,7 @@ def test_a_site_that_never_ends_a_log_is_not_asked_for_ever(
     assert logs.list_pending_remote_logs(timezone.now()) == []
 
 
-def test_a_log_that_is_gone_there_is_not_asked_for_for_ever(row: Allocation, there: Provider) -> None:
+def test_missing_remote_log_is_not_retried_forever(row: Allocation, there: Provider) -> None:
     Allocation.objects.update(status="completed", ended_at=timezone.now())
     there.failures = [Unreachable("connect", "no connection") for _ in range(2)]
     logs.keep_if_due(row.pk)
@@ -236,7 +236,7 @@ def controls(there: Provider) -> list[str]:
     return [what for what, _ in there.asked if what != "state"]
 
 
-def test_restart_and_stop_are_asked_of_the_site(row: Allocation, there: Provider) -> None:
+def test_restart_and_stop_are_sent_to_the_remote_site(row: Allocation, there: Provider) -> None:
     beside_another(row)
     for ask in (request_allocation_restart, request_allocation_stop):
         ask(row, actor="did:key:x", name="alice")
@@ -286,7 +286,7 @@ def test_the_attempt_of_a_replaced_instance_is_asked_for_by_its_number(
     "fault",
     [Unreachable("answer", "no answer in time"), Unreachable("connect", "nobody listens", again=True)],
 )
-def test_a_stop_that_nobody_answers_stays_wanted_and_is_sent_again(
+def test_unanswered_stop_stays_pending_and_is_resent(
     row: Allocation, there: Provider, fault: Unreachable
 ) -> None:
     beside_another(row)
@@ -300,7 +300,7 @@ def test_a_stop_that_nobody_answers_stays_wanted_and_is_sent_again(
     assert controls(there) == ["shutdown"]
 
 
-def test_usage_is_sampled_once_and_by_the_clock_of_this_site(row: Allocation, there: Provider) -> None:
+def test_remote_usage_is_sampled_once_with_local_timestamps(row: Allocation, there: Provider) -> None:
     sampler = RemoteSampler()
     before = timezone.now()
     assert [sampler.collect_samples(), sampler.collect_samples(), RemoteSampler().collect_samples()] == [
@@ -318,7 +318,7 @@ def test_usage_is_sampled_once_and_by_the_clock_of_this_site(row: Allocation, th
     assert RemoteSampler().collect_samples() == 0
 
 
-def test_of_what_is_told_of_gpus_what_is_known_is_kept(row: Allocation, there: Provider) -> None:
+def test_only_known_fields_of_remote_gpu_usage_are_stored(row: Allocation, there: Provider) -> None:
     gpu = {
         "index": 1,
         "model": "x" * 200,
@@ -343,7 +343,7 @@ def test_of_what_is_told_of_gpus_what_is_known_is_kept(row: Allocation, there: P
     }
 
 
-def test_a_terminal_that_the_site_refuses_says_why(row: Allocation, there: Provider) -> None:
+def test_terminal_refused_by_the_remote_site_reports_the_reason(row: Allocation, there: Provider) -> None:
     there.refusal = Refusal("too_many_sessions", "this site has 64 terminals open", status=429)
     with pytest.raises(OpenFailedError, match="64 terminals") as refused:
         AllocationTerminals().open(row.pk, ExecCommand(argv=("true",)))
@@ -357,7 +357,7 @@ def test_a_terminal_that_the_site_refuses_says_why(row: Allocation, there: Provi
     AllocationTerminals().end(row.pk, "handle")
 
 
-def test_an_answer_that_is_no_log_is_none(row: Allocation, there: Provider) -> None:
+def test_malformed_log_response_is_rejected(row: Allocation, there: Provider) -> None:
     there.answer = lambda envelope: {"Data": "x", "Cursor": "", "EOF": True}
     with pytest.raises(Unreachable, match="not a part of a log"):
         text(row)
@@ -379,7 +379,7 @@ def door(tmp_path: Path) -> Iterator[TlsProxy]:
         yield proxy
 
 
-def test_a_terminal_goes_by_https_with_the_sites_own_certificate_where_messages_go_by_libp2p(
+def test_terminal_uses_https_with_the_site_certificate_when_messages_use_libp2p(
     row: Allocation, there: Provider, door: TlsProxy
 ) -> None:
     multiaddr = f"/ip4/127.0.0.1/tcp/7/p2p/{there.key.public.peer_id()}"
@@ -393,7 +393,7 @@ def test_a_terminal_goes_by_https_with_the_sites_own_certificate_where_messages_
     terminal.close()
 
 
-def test_a_terminal_that_needs_libp2p_says_that_the_host_does_not_run(
+def test_terminal_is_unreachable_if_it_needs_libp2p_and_the_host_is_down(
     row: Allocation, there: Provider
 ) -> None:
     multiaddr = f"/ip4/127.0.0.1/tcp/7/p2p/{there.key.public.peer_id()}"

@@ -142,7 +142,7 @@ def list_reports(job) -> list[str]:
     return [event.data["reason"] for event in job.row.events.filter(data__code=copy_services.COPY_FAILED)]
 
 
-def test_only_changed_chunks_travel_and_two_copies_stay(job):
+def test_only_changed_chunks_are_sent_and_two_copies_are_kept(job):
     versions = [WEIGHTS[:-1] + bytes([WEIGHTS[-1] ^ number]) for number in range(4)]
     for weights in versions:
         (job.out / "weights").write_bytes(weights)
@@ -172,7 +172,7 @@ def test_copy_that_a_successor_was_given_outlives_its_row(job):
 
 
 @pytest.mark.parametrize(("busy_s", "pause_s"), [(0, 600), (1_000, 3_000)])
-def test_line_is_idle_three_quarters_of_the_time(job, busy_s, pause_s):
+def test_copy_rounds_leave_the_link_idle_three_quarters_of_the_time(job, busy_s, pause_s):
     results_copies.ResultsCopier(job.row, results_copies.CopyRound(busy_s=busy_s)).run()
     assert results_copies.load_round(job.row).due_at - time.time() == pytest.approx(pause_s, rel=0.1)
 
@@ -294,7 +294,7 @@ def test_lender_cannot_send_more_than_it_has_announced(job, tmp_path, monkeypatc
     assert job.store.size < 3 * BUNDLE_CHUNK_BYTES
 
 
-def test_snapshots_go_with_their_attempt(job):
+def test_snapshots_are_deleted_with_their_attempt(job):
     run_round(job)
     snapshot_folders.remove_ended_snapshots(job.row.node)
     assert len(list(job.store.root.glob("snapshots/*"))) == 1

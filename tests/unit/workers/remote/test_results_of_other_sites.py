@@ -97,7 +97,7 @@ def before_each_query(step: Callable[[], object]) -> Any:
     return connection.execute_wrapper(wrapper)
 
 
-def test_a_reader_waits_until_the_copy_is_whole(ended: Allocation) -> None:
+def test_reader_is_asked_to_wait_until_results_are_fully_copied(ended: Allocation) -> None:
     seen = set()
     with before_each_query(lambda: seen.add(read(ended))):
         fetch_if_due(ended.pk)
@@ -110,7 +110,7 @@ def test_results_that_arrive_during_a_request_are_found(ended: Allocation) -> No
         assert read(ended) == b"learned"
 
 
-def test_results_of_an_earlier_attempt_do_not_stand_in(ended: Allocation) -> None:
+def test_results_of_an_earlier_attempt_are_not_served_for_a_later_one(ended: Allocation) -> None:
     get_attempt_folder(ended, 1).mkdir(parents=True)
     (get_attempt_folder(ended, 1) / RESULTS).write_bytes(archive_with(b"outdated"))
     assert read(ended) == "results_awaited"
@@ -118,7 +118,7 @@ def test_results_of_an_earlier_attempt_do_not_stand_in(ended: Allocation) -> Non
     assert read(ended) == b"learned"
 
 
-def test_results_come_after_a_weekend_but_not_again_after_their_retention(
+def test_results_are_fetched_after_a_long_outage_but_not_after_their_retention(
     ended: Allocation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Allocation.objects.update(ended_at=timezone.now() - timedelta(days=3))
@@ -174,7 +174,7 @@ def test_an_archive_of_release_0_2_is_served_without_harmful_entries(ended: Allo
 @pytest.mark.parametrize(
     ("most", "cut", "why"), [(1 << 30, 700, "came damaged"), (1, None, "this site takes 1")]
 )
-def test_results_that_cannot_come_are_named_as_missing(
+def test_results_that_cannot_be_fetched_are_reported_as_missing(
     ended: Allocation, there: Provider, monkeypatch: pytest.MonkeyPatch, most: int, cut: int | None, why: str
 ) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", most)
@@ -185,9 +185,7 @@ def test_results_that_cannot_come_are_named_as_missing(
     assert why in left.left_out[0] and left.retained_paths == ([] if cut else ["/work/out"])
 
 
-def test_downloads_of_one_person_leave_one_for_another(
-    ended: Allocation, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_one_user_cannot_take_all_download_slots(ended: Allocation, monkeypatch: pytest.MonkeyPatch) -> None:
     fetch_if_due(ended.pk)
     gc.collect()
     monkeypatch.setitem(NUMBERS.__dict__, "downloads_at_once", 2)

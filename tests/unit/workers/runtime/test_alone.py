@@ -24,7 +24,7 @@ run_exclusively(work)()
 """
 
 
-def test_another_process_keeps_a_task_from_running_until_it_is_killed() -> None:
+def test_lock_held_by_another_process_blocks_the_task_until_that_process_dies() -> None:
     runs = []
 
     def work() -> None:
@@ -45,7 +45,7 @@ def test_another_process_keeps_a_task_from_running_until_it_is_killed() -> None:
 
 @pytest.mark.django_db
 @pytest.mark.parametrize(("from_beat", "expected"), [(False, 2), (True, 1)])
-def test_only_a_wake_up_that_is_turned_away_repeats_the_run(from_beat: bool, expected: int) -> None:
+def test_run_is_repeated_only_if_a_wake_up_was_rejected_during_it(from_beat: bool, expected: int) -> None:
     runs = []
     begun, free = threading.Event(), threading.Event()
 
@@ -67,7 +67,7 @@ def test_only_a_wake_up_that_is_turned_away_repeats_the_run(from_beat: bool, exp
     assert len(runs) == expected
 
 
-def test_a_run_that_fails_blocks_no_other() -> None:
+def test_failed_run_releases_its_lock() -> None:
     @run_exclusively
     def work() -> None:
         raise LookupError
@@ -77,7 +77,7 @@ def test_a_run_that_fails_blocks_no_other() -> None:
             work()
 
 
-def test_the_files_that_a_killed_worker_has_left_go_after_a_day(settings) -> None:
+def test_lock_files_of_a_killed_worker_are_deleted_after_a_day(settings) -> None:
     folder = settings.DMS_HOME.path("run", "tasks")
     with hold_file_lock_if_free(folder / "runs"):
         for name in ("killed", "killed.wanted", "new.wanted"):
