@@ -34,6 +34,7 @@ from node.machine.services import onboarding
 from node.machine.services.hardware import record_node_event
 from node.models import Node
 from node.selectors import host_node
+from node.statements.presence import MachineLeftSite
 from node.workers import services as presence
 from workers.runner.reconciliation import remove_orphaned_executions
 
@@ -102,7 +103,7 @@ def leave_site() -> str:
     )  # the worker is stopped next, maybe before it has removed the kept containers
     remove_host(node)
     presence.mark_node_offline(node, now)
-    record_node_event(node, "presence", "has left the site")
+    record_node_event(node, "presence", MachineLeftSite())
     return node.name
 
 

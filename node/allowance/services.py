@@ -19,6 +19,7 @@ from node.allowance.rules import EVERYBODY, AllowanceHint, parse_allowance
 from node.machine.services.hardware import record_node_event
 from node.machine.signals import capacity_freed
 from node.models import Allowance, Node
+from node.statements.settings import AllowanceGiven, AllowanceWithdrawn
 
 FOR_EVERYBODY = Q(person=None, team=None)
 NAMED_ADMINS_MAX = 3
@@ -92,7 +93,8 @@ def give_allowances(call: Call, names_and_paths: Sequence[tuple[str, str]], whom
                 defaults={"given_by": call.invoker},
             )
             if created:
-                record_node_event(call.node, "allowance", f"allowance given: {row}", actor=call.invoker.did)
+                event = AllowanceGiven(row.allowance, row.whom)
+                record_node_event(call.node, "allowance", event, actor=call.invoker.did)
         # Waiting deployments may now be able to start.
         capacity_freed.send(sender=None, node_id=call.node.pk)
 
@@ -108,9 +110,9 @@ def withdraw_allowances(call: Call, names_and_paths: Sequence[tuple[str, str]], 
             ).first()
             if row is None:
                 raise _build_not_allowed_refusal(call.node, allowance, str(person or team or EVERYBODY))
-            text = f"allowance withdrawn: {row}"
+            event = AllowanceWithdrawn(row.allowance, row.whom)
             row.delete()
-            record_node_event(call.node, "allowance", text, actor=call.invoker.did)
+            record_node_event(call.node, "allowance", event, actor=call.invoker.did)
 
 
 def set_allowances_for_everybody(node: Node, allowances: Iterable[str], *, by: Identity) -> None:

@@ -11,13 +11,22 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from node.capability.rules.benchmark import VERSION, compute_hardware_hash
 from node.machine.services.hardware import record_node_event, require_machine_probe
 from node.models import BenchmarkRun, Node, Reservation
 from node.pages.live import publish_live_update
+from node.statements.resources import (
+    BenchmarkDisturbed,
+    BenchmarkDone,
+    BenchmarkFailed,
+    BenchmarkInterrupted,
+    BenchmarkRaised,
+)
 from node.wake import enqueue_on_commit, format_node_queue
 from node.workers.stopping import Interrupted
 
+REASON_MAX = 200
 MEASURE = "workers.tasks.benchmark.measure"
 Status = BenchmarkRun.Status
 OPEN = (Status.WANTED, Status.RUNNING)
@@ -54,7 +63,9 @@ def request_benchmark(node: Node, *, by: str = "", force: bool = False, reason: 
         )
     try:
         with transaction.atomic():
-            row = BenchmarkRun.objects.create(node=node, asked_by=by, forced=force, reason=reason[:200])
+            row = BenchmarkRun.objects.create(
+                node=node, asked_by=by, forced=force, reason=reason[:REASON_MAX]
+            )
             enqueue_on_commit(MEASURE, row.pk, queue=format_node_queue(node.pk))
             publish_live_update(f"node.{node.pk}")
     except IntegrityError:
@@ -71,16 +82,16 @@ def measure(pk: int) -> bool:
         return False
     row = BenchmarkRun.objects.select_related("node").get(pk=pk)
     if Reservation.objects.filter(node=row.node).exists() and not row.forced:
-        return _finish_run(row, Status.FAILED, "work started on this machine in the meantime")
+        return _finish_run(row, failure=BenchmarkDisturbed())
     try:
         row.results = require_machine_probe().benchmark(NUMBERS.benchmark_budget_s)
     except Interrupted:
         _filter_claimed_run(row).update(status=Status.WANTED, started_at=None)
         raise
     except Exception as error:  # noqa: BLE001 - whatever goes wrong, the row must say so
-        return _finish_run(row, Status.FAILED, f"measuring failed: {error}")
+        return _finish_run(row, failure=BenchmarkRaised(str(error)[:REASON_MAX]))
     row.version, row.hardware = VERSION, compute_hardware_hash(row.node.hardware)
-    return _finish_run(row, Status.DONE, row.reason)
+    return _finish_run(row)
 
 
 def _filter_claimed_run(row: BenchmarkRun) -> QuerySet[BenchmarkRun]:
@@ -88,14 +99,15 @@ def _filter_claimed_run(row: BenchmarkRun) -> QuerySet[BenchmarkRun]:
     return BenchmarkRun.objects.filter(pk=row.pk, status=Status.RUNNING, started_at=row.started_at)
 
 
-def _finish_run(row: BenchmarkRun, status: BenchmarkRun.Status, reason: str) -> bool:
+def _finish_run(row: BenchmarkRun, *, failure: Statement | None = None) -> bool:
+    status, reason = (Status.FAILED, failure.describe()) if failure else (Status.DONE, row.reason)
     with transaction.atomic():
         if not _filter_claimed_run(row).update(status=status):
             return False
-        row.status, row.reason, row.ended_at = status, reason[:200], timezone.now()
+        row.status, row.reason, row.ended_at = status, reason[:REASON_MAX], timezone.now()
         row.save()
-        text = "benchmark done" if status == Status.DONE else f"no benchmark: {reason}"
-        record_node_event(row.node, "benchmark", text, actor=row.asked_by)
+        event = BenchmarkFailed(failure) if failure else BenchmarkDone()
+        record_node_event(row.node, "benchmark", event, actor=row.asked_by)
     return True
 
 
@@ -104,7 +116,7 @@ def sweep_benchmarks(node: Node, now: datetime) -> BenchmarkRun | None:
     the hardware."""
     lost = now - timedelta(seconds=NUMBERS.benchmark_lost_s)
     for row in BenchmarkRun.objects.filter(node=node, status=Status.RUNNING, started_at__lt=lost):
-        _finish_run(row, Status.FAILED, "the worker ended during the benchmark")
+        _finish_run(row, failure=BenchmarkInterrupted())
     waiting = BenchmarkRun.objects.filter(node=node, status=Status.WANTED).first()
     if waiting is not None:
         return waiting

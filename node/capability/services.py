@@ -11,6 +11,7 @@ from django.db import transaction
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.statements import Statement
 from node.actors.registry import Call
 from node.capability.rules import preferences
 from node.capability.rules.location import (
@@ -24,6 +25,13 @@ from node.capability.rules.money import RATES_HINT, InvalidSettingError, Rates
 from node.machine.services.hardware import record_node_event
 from node.machine.signals import capacity_freed
 from node.models import Node
+from node.statements.settings import (
+    MachineLocated,
+    MachineLocationSet,
+    MachinePriceSet,
+    MachineRenamed,
+    PreferencesSet,
+)
 
 UNKNOWN_HINT = (
     f"set it: {DMS} machines capability --location CONTINENT/COUNTRY/CITY; "
@@ -104,10 +112,8 @@ def record_observed_location(node: Node, observation: Mapping[str, Any]) -> bool
     before, node.observed_location = node.observed_location, dict(observation)
     Node.objects.filter(pk=node.pk).update(observed_location=node.observed_location)
     if before.get("place") != node.observed_location.get("place"):
-        place = ", ".join(node.observed_location.get("place", {}).values()) or "unknown"
-        record_node_event(
-            node, "capability", f"location of its public address: {place}", **node.observed_location
-        )
+        place = tuple(node.observed_location.get("place", {}).values())
+        record_node_event(node, "capability", MachineLocated(place), **node.observed_location)
     return True
 
 
@@ -155,11 +161,18 @@ def capability_set(
             Identity.objects.filter(pk=call.node.identity_id).update(name=values["name"])
         for key, value in values.items():
             setattr(call.node, key, value)
-            text = value if key == "name" else ", ".join(str(part) for part in value.values()) or "none"
-            if key == "price" and value:
-                text = Rates.parse(value).words
-            record_node_event(call.node, "capability", f"{key}: {text}", actor=call.invoker.did)
+            record_node_event(
+                call.node, "capability", _build_change_event(key, value), actor=call.invoker.did
+            )
     return call.node
+
+
+def _build_change_event(column: str, value: Any) -> Statement:
+    if column == "name":
+        return MachineRenamed(value)
+    if column == "price":
+        return MachinePriceSet(Rates.parse(value).words if value else None)
+    return MachineLocationSet(tuple(value.values()))
 
 
 def _list_name_errors(name: str) -> list[Reason]:
@@ -200,10 +213,8 @@ def preferences_set(call: Call, settings: Mapping[str, Any], *, whole: bool) -> 
         after = kept | parsed
         if after != node.preferences:
             Node.objects.filter(pk=node.pk).update(preferences=after)
-            text = ", ".join(sorted(after)) or "none"
-            record_node_event(
-                node, "preferences", f"preferences: {text}", actor=call.invoker.did, after=after
-            )
+            event = PreferencesSet(tuple(sorted(after)))
+            record_node_event(node, "preferences", event, actor=call.invoker.did, after=after)
             # The node may now accept deployments that wait in the queue.
             capacity_freed.send(sender=None, node_id=node.pk)
     call.node.preferences = after

@@ -11,6 +11,7 @@ from django.db import transaction
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.statements import Statement
 from node.firewall.rules.egress import FirewallVerification
 from node.firewall.rules.openings import EXAMPLES, format_opening, parse_opening
 from node.firewall.rules.policy import DEFAULT_REACH, GUESTS, OPENINGS_MAX, OWN
@@ -20,12 +21,17 @@ from node.machine.signals import capacity_freed
 from node.models import FirewallRule, Node
 from node.peers.selectors.machines import find_site
 from node.peers.selectors.names import disambiguate_site_name, get_site_name
+from node.statements.firewall import (
+    FirewallMissesWork,
+    FirewallRuleChanged,
+    FirewallTested,
+    FirewallWaiverChanged,
+)
 from node.wake import enqueue_on_commit, format_node_queue
 
 CHECK_TASK: Final = "workers.tasks.firewall.look"
 EVENT: Final = "firewall"
 SUBJECTS: Final = f"write {GUESTS}, {OWN}, or the name or DID of a site ({DMS} machines peers list)"
-NAMED_MAX: Final = 5
 
 
 def record_firewall_verification(node: Node, verification: FirewallVerification) -> None:
@@ -47,16 +53,10 @@ def record_firewall_verification(node: Node, verification: FirewallVerification)
         Node.objects.filter(pk=node.pk).update(firewall=node.firewall)
         # The first good news, and a setting that the owner has made before the first start, are no events.
         expected = before.state is State.UNPROVED and current.state is not State.FAILS
-        if current.said != before.said and not expected:
-            record_node_event(
-                node, EVENT, f"{current.said}; {current.hint}" if current.hint else current.said
-            )
-        if new := [key[:8] for key in current.uncovered if key not in before.uncovered]:
-            more = f" and {len(new) - NAMED_MAX} more" if len(new) > NAMED_MAX else ""
-            message = (
-                f"the firewall does not cover {', '.join(new[:NAMED_MAX])}{more}, which began without it"
-            )
-            record_node_event(node, EVENT, f"{message}; {DMS} machines firewall status has the list")
+        if (current.state, current.detail) != (before.state, before.detail) and not expected:
+            record_node_event(node, EVENT, FirewallTested(current.state, current.detail, current.hint))
+        if newly_uncovered := tuple(key for key in current.uncovered if key not in before.uncovered):
+            record_node_event(node, EVENT, FirewallMissesWork(newly_uncovered))
         if before.state is State.FAILS:
             capacity_freed.send(sender=None, node_id=node.pk)
 
@@ -68,10 +68,7 @@ def set_firewall_waiver(node: Node, *, accepted: bool, by: Identity) -> None:
         if bool(locked.firewall_waived_by) != accepted:
             locked.firewall_waived_by = str(by)[:160] if accepted else ""
             locked.save(update_fields=["firewall_waived_by"])
-            decision = "accepts" if accepted else "no longer accepts"
-            _announce_change(
-                node, f"{by} {decision} that guests reach everything while the firewall does not hold", by
-            )
+            _announce_change(node, FirewallWaiverChanged(str(by), accepted), by)
         node.firewall_waived_by = locked.firewall_waived_by
 
 
@@ -108,8 +105,7 @@ def update_firewall_rule(
             row.save()
         else:
             row.delete()
-        # Everybody reads the timeline, so only the audit log has the addresses.
-        _announce_change(node, f"{by} has changed the firewall rule for {format_rule_subject(subject)}", by)
+        _announce_change(node, FirewallRuleChanged(str(by), format_rule_subject(subject)), by)
 
 
 def format_rule_subject(subject: str) -> str:
@@ -120,8 +116,8 @@ def format_rule_subject(subject: str) -> str:
     return disambiguate_site_name(name, subject) if name in DEFAULT_REACH else name
 
 
-def _announce_change(node: Node, text: str, by: Identity) -> None:
-    record_node_event(node, EVENT, text, actor=by.did)
+def _announce_change(node: Node, event: Statement, by: Identity) -> None:
+    record_node_event(node, EVENT, event, actor=by.did)
     enqueue_on_commit(CHECK_TASK, str(node.pk), queue=format_node_queue(node.pk))
     capacity_freed.send(sender=None, node_id=node.pk)
 

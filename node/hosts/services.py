@@ -17,6 +17,7 @@ from node.models import Host, Leadership, Node
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_operators
 from node.pages.live import publish_live_update
+from node.statements.presence import LeaderChosen, LeadershipTaken
 
 SHARED_SECRETS = ("site", "django", "broker")
 
@@ -55,7 +56,7 @@ def announce_new_leader(node: Node, now: datetime) -> None:
         former = Node.objects.filter(peer_id__in=rows.values("announced")).first()
         if not rows.update(announced=node.peer_id, since=now):
             return
-        record_node_event(node, "presence", f"leads the site, after {former}")
+        record_node_event(node, "presence", LeadershipTaken(former.name if former else None))
         notify_operators(
             Kind.NEW_LEADER,
             key=f"{node.pk}:{now.timestamp()}",
@@ -83,7 +84,7 @@ def hand_over_leadership(call: Call, name: str) -> Node:
         )
     with transaction.atomic():
         Leadership.objects.update(successor=chosen.peer_id)
-        record_node_event(chosen, "presence", "is to lead the site", actor=call.invoker.did)
+        record_node_event(chosen, "presence", LeaderChosen(), actor=call.invoker.did)
     return chosen
 
 

@@ -19,6 +19,7 @@ from node.logger.rules.spans import TRACES
 from node.machine.services.hardware import record_node_event
 from node.models import LoggerSettings, Node
 from node.selectors import local_node
+from node.statements.settings import LoggerConfigured
 from node.workers.rules import is_on_worker_node
 
 logger = logging.getLogger(__name__)
@@ -65,8 +66,8 @@ def update_logger_config(node: Node, changes: Mapping[str, object], *, actor: st
                 "version": version + 1,
             },
         )
-        text = f"logs at level {new.level}, sent to {new.target or 'nowhere'}, traces to {new.traces or 'nowhere'}"
-        record_node_event(node, "logger", text, actor=actor)
+        event = LoggerConfigured(new.level, log_target=new.target, trace_target=new.traces)
+        record_node_event(node, "logger", event, actor=actor)
     if LogOrigin.node in {"", node.identity.did}:
         apply_logger_config(new)
     return new

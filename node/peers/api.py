@@ -114,7 +114,7 @@ class PeerEventSerializer(serializers.ModelSerializer[PeerEvent]):
 
     class Meta:
         model = PeerEvent
-        fields = ("id", "peer", "at", "kind", "rtt_ms", "text")
+        fields = ("id", "peer", "at", "kind", "rtt_ms", "text", "code", "fields")
 
 
 class NetworkHostSerializer(serializers.ModelSerializer[NetworkHost]):

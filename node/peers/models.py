@@ -10,6 +10,7 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from capabilities.rules.version import is_version_at_least
+from capabilities.statement_columns import StatedEvent
 from node.peers.rules.endpoint import EndpointAddress, order_with_endpoint
 from node.peers.rules.multiaddr import get_transport_name, is_endpoint_address
 
@@ -162,7 +163,7 @@ class ShownToken(models.Model):
         return f"a token of {self.subject}"
 
 
-class PeerEvent(models.Model):
+class PeerEvent(StatedEvent):
     """An event in the history of a known site: a hello in either direction, a failure, or a change of its record."""
 
     class Kind(models.TextChoices):

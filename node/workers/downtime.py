@@ -8,7 +8,7 @@ from typing import Final
 from node.hosts.selectors import get_leader_node
 from node.machine.services.hardware import record_node_event
 from node.models import Node, NodeEvent
-from node.pages.rules.formats import format_time_span
+from node.statements.presence import MachineWasOffline
 from node.workers.selectors import NODE_LOST_TIMEOUT
 
 DOWNTIME: Final = "downtime"
@@ -17,7 +17,7 @@ DOWNTIME: Final = "downtime"
 def record_downtime(node: Node, since: datetime, now: datetime) -> None:
     """Put a gap between two heartbeats on the node's timeline."""
     seconds = (now - since).total_seconds()
-    record_node_event(node, DOWNTIME, f"it was offline for {format_time_span(seconds)}", seconds=seconds)
+    record_node_event(node, DOWNTIME, MachineWasOffline(seconds), seconds=seconds)
 
 
 def measure_downtime_s(since: datetime, now: datetime) -> float:

@@ -33,6 +33,13 @@ from node.peers.services.hello import GREET
 from node.peers.services.invitations import require_valid_invitation
 from node.peers.services.peers import read_own_tls_fingerprint, require_own_addresses
 from node.selectors import host_node
+from node.statements.presence import (
+    MachineBack,
+    MachineInvitationUsed,
+    MachineInvited,
+    MachineLost,
+    MachineOffline,
+)
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 from node.workers import rules
 from node.workers.selectors import NODE_LOST_TIMEOUT, find_listening_start, is_only_slow
@@ -120,7 +127,7 @@ def invite_worker_node(
         record_node_event(
             call.node,
             "invitation",
-            f"invited a {'host' if host else 'worker node'} {name}".strip(),
+            MachineInvited(name, is_host=host),
             actor=call.invoker.did,
         )
     return row, link, list(shared_services["warnings"])
@@ -164,8 +171,7 @@ def issue_worker_credentials(call: Call, key: str) -> dict[str, str]:
                 status=409,
                 hint="an invitation admits one machine, once: ask for a new one",
             )
-        text = f"{row} has used its invitation and knows the site's database and broker now"
-        record_node_event(call.node, "invitation", text, actor=row.created_by.did)
+        record_node_event(call.node, "invitation", MachineInvitationUsed(str(row)), actor=row.created_by.did)
     return response
 
 
@@ -186,7 +192,7 @@ def record_heartbeat(node: Node, now: datetime, *, starting: bool = False) -> bo
             publish_live_update(f"node.{node.pk}")
             capacity_freed.send(sender=None, node_id=node.pk)
         if since is not None:
-            record_node_event(node, "presence", f"back after it was lost at {since:%Y-%m-%d %H:%M:%S} UTC")
+            record_node_event(node, "presence", MachineBack(lost_at=since))
     return since is not None
 
 
@@ -194,7 +200,7 @@ def mark_node_offline(node: Node, now: datetime) -> None:
     """Record that the node's worker was stopped on purpose."""
     with transaction.atomic():
         if Node.objects.filter(pk=node.pk, left_at=None).update(left_at=now, lost_at=None):
-            record_node_event(node, "presence", "offline: its worker was stopped")
+            record_node_event(node, "presence", MachineOffline())
 
 
 def _list_overdue_nodes(now: datetime) -> QuerySet[Node]:
@@ -212,12 +218,7 @@ def mark_lost_nodes(now: datetime) -> list[Node]:
             # A single conditional UPDATE: a heartbeat that came in the meantime wins.
             if _list_overdue_nodes(now).filter(pk=node.pk).update(lost_at=now):
                 seen = node.last_seen_at
-                record_node_event(
-                    node,
-                    "presence",
-                    f"lost: its worker was last seen at {seen:%Y-%m-%d %H:%M:%S} UTC",
-                    seen=str(seen),
-                )
+                record_node_event(node, "presence", MachineLost(seen), seen=str(seen))
                 lost.append(node)
     publish_live_update(*(f"node.{node.pk}" for node in lost))
     return lost

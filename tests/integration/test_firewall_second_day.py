@@ -21,6 +21,7 @@ from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerifica
 from node.firewall.rules.standing import State as Standing
 from node.firewall.selectors import get_firewall_status
 from node.models import NodeEvent
+from node.statements.firewall import FirewallTampered
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import wait_for
 from tests.integration.firewall_rig import (
@@ -42,7 +43,7 @@ from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.vm import VmExecutor
 from workers.images.base import REFERENCE
 from workers.network.firewall import rules, table
-from workers.network.firewall.watch import STOPPED, TAMPERED, FirewallWatch
+from workers.network.firewall.watch import STOPPED, FirewallWatch
 
 __all__ = ["kernel_without_inet_fib", "node", "place"]
 
@@ -243,7 +244,7 @@ def test_the_owner_hears_of_a_removed_table_and_guests_stop_only_if_it_cannot_be
 
     watch.require_verified(row)
     node.place.nft(f"delete table {node.table}")
-    wait_for(lambda: told(TAMPERED), "the line on the timeline")
+    wait_for(lambda: told(FirewallTampered().describe()), "the line on the timeline")
     assert node.running(app) and get_firewall_status(row).state is Standing.HOLDS
     # Nobody else can change a table that a running program owns.
     command = [*build_netns_prefix(node.place.machine.inside.name), "nft", "-i"]

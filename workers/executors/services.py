@@ -13,6 +13,7 @@ from deployments.lifecycle.allocation.rules.usage import compute_cpu_percent
 from node.machine.services.hardware import record_external_containers, record_node_event
 from node.models import ForeignContainer, Node
 from node.pages.live import publish_live_update
+from node.statements.resources import ExecutorAvailable, ExecutorUnavailable
 from workers.executors.base import ExecutionStats, Executor, ExecutorError, ExternalContainer
 from workers.executors.registry import availability_report, get_executors
 
@@ -43,8 +44,10 @@ def _record(node: Node) -> None:
         for name, now in report.items():
             before = (node.executors or {}).get(name)
             if before is None or bool(before.get("available")) != now["available"]:
-                word = "can be used" if now["available"] else f"cannot be used: {now['detail']}"
-                record_node_event(node, "executor", f"executor {name} {word}", executor=name)
+                event = (
+                    ExecutorAvailable(name) if now["available"] else ExecutorUnavailable(name, now["detail"])
+                )
+                record_node_event(node, "executor", event, executor=name)
         node.executors = report
         publish_live_update(f"node.{node.pk}")
 

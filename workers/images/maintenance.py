@@ -41,6 +41,7 @@ from node.machine.services import onboarding
 from node.machine.services.hardware import record_node_event, require_machine_usage
 from node.machine.services.ledger import find_free_capacity, ledger
 from node.models import Image, Node
+from node.statements.resources import BuildCachesDeleted, ImageDeleted
 from node.wake import format_node_queue
 from node.workers.rules import is_on_worker_node
 from workers.executors.base import Cause, ExecutorError
@@ -120,7 +121,7 @@ def _delete_caches(node: Node, unused_s: float) -> int:
     from workers.images.building import caches
 
     if freed := caches.delete_unused_caches(settings.DMS_HOME.root, unused_s):
-        record_node_event(node, "image", f"deleted caches of builds ({format_byte_size(freed)})")
+        record_node_event(node, "image", BuildCachesDeleted(freed))
     return freed
 
 
@@ -230,13 +231,8 @@ def _delete(node: Node, inventory: ImageInventory, image: EngineImage, *, on_req
         logger.info("image %s stays: %s", name, error.detail)
         cancel_image_deletion(node, image.image_id)
         return 0
-    reason = "on request" if on_request else f"unused since {_get_last_use(image):%Y-%m-%d %H:%M} UTC"
-    record_node_event(
-        node,
-        "image",
-        f"deleted the image {name} ({format_byte_size(image.size_bytes)}), {reason}",
-        image=name,
-    )
+    event = ImageDeleted(name, image.size_bytes, unused_since=None if on_request else _get_last_use(image))
+    record_node_event(node, "image", event, image=name)
     return image.size_bytes
 
 

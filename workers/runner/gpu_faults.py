@@ -32,6 +32,7 @@ from node.machine.services.hardware import record_usage_sample, require_machine_
 from node.machine.services.ledger import find_onboarding
 from node.models import Node
 from node.selectors import read_row_resources
+from node.statements.resources import GpuRecovered
 from workers.executors.base import ExecutorError
 from workers.executors.docker.nvidia import list_device_ids
 from workers.executors.docker.self_test import TrialError, find_gpu_problem
@@ -152,7 +153,7 @@ class GpuWatch:
         if problem := cuda_fault or container_problem:
             record_gpu_fault(node, gpu, problem)
         elif container_problem is not None:
-            clear_gpu_fault(node, key, f"{gpu.label} works again")
+            clear_gpu_fault(node, key, GpuRecovered(gpu.label))
         return bool(cuda_fault)
 
 

@@ -165,8 +165,8 @@ def _kill_attempts(node: Node, attempts: Iterable[tuple[str, str, str]], cause: 
 def reconcile_executions(node: Node, runner: NodeRunner) -> None:
     """Compare the node's rows with its executions, its ledger and its ports, both ways."""
     with log_and_suppress("repairing the ledger of", node.name):
-        for text in repair_ledger(node, timezone.now()):
-            logger.warning("%s", text)
+        for repair in repair_ledger(node, timezone.now()):
+            logger.warning("%s", repair)
     with log_and_suppress("giving up old results on", node.name):
         expire_held_executions(node, timezone.now())
     for name, executor in get_executors(node.identity.did).items():

@@ -22,6 +22,7 @@ from node.machine.services.hardware import (
     record_usage_sample,
 )
 from node.models import Node
+from node.statements.presence import MachineOnline
 from node.wake import enqueue_now, format_node_queue
 from node.workers.rules import is_fenced
 from node.workers.stopping import STOPPING
@@ -146,7 +147,7 @@ def start_node_threads(node: Node) -> None:
         run_in_thread("fence", partial(FENCE.run, STOPPING))
     run_in_thread("health", partial(_check_health, node))
     with reconciliation.log_and_suppress("noting the start of", node.name):
-        record_node_event(node, WORKER_STARTED, "worker started")
+        record_node_event(node, WORKER_STARTED, MachineOnline())
     close_old_connections()
     enqueue_now(take_over.name, queue=format_node_queue(node.pk))
 

@@ -11,7 +11,6 @@ from django.utils import timezone
 
 from capabilities.audit.services import seal_pending_entries
 from capabilities.retention import apply_retention_rules
-from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.token.services import claim_expiry_warnings
 from deployments.access.subnet.clients.services import disconnect_stale_clients
@@ -29,6 +28,7 @@ from node.machine.rules.hardware import GpuUse
 from node.machine.services import hardware, ledger
 from node.selectors import local_node
 from node.site.selectors import get_site_address
+from node.statements.settings import GrantExpiring
 from workers.probes.certificates import fetch_certificate_validity, read_certificate_validity
 from workers.runner.gpu_faults import GpuWatch
 from workers.runner.reconciliation import kill_attempts_on_lost_gpus, log_and_suppress
@@ -85,11 +85,8 @@ def grants() -> None:
     """Announce on the node's timeline each grant that expires soon, once, and tell the operators."""
     node = local_node()
     for row in claim_expiry_warnings():
-        text = (
-            f"a grant to {row.owner} expires on {row.expires_at:%Y-%m-%d}; "
-            f"renew it with {DMS} people cap renew {row.pk}"
-        )
-        hardware.record_node_event(node, "grant", text, token=row.pk)
+        event = GrantExpiring(str(row.owner), row.expires_at, token_id=str(row.pk))
+        hardware.record_node_event(node, "grant", event, token=row.pk)
     alarms.notify_expiring_grants(timezone.now())
 
 

@@ -16,7 +16,7 @@ from deployments.services.stop import ADVANCE_TASK
 from node.machine.services.hardware import record_node_event
 from node.machine.signals import capacity_freed
 from node.models import Node
-from node.pages.rules.local_time import format_local_time
+from node.statements.settings import GpuReclaimed, LendingPaused, LendingResumed
 from node.wake import enqueue_on_commit
 
 
@@ -36,10 +36,9 @@ def pause_lending(
     # A pause of all machines takes the place of their own ones.
     (earlier if node else LendingPause.objects.filter(gpu="")).delete()
     LendingPause.objects.create(by=str(by)[:160], node=node, until=until, evicts=evicts)
-    action = "taken the machine back" if evicts else "paused lending"
-    end = f" until {format_local_time(until, now)}" if until else ""
+    event = LendingPaused(str(by), evicts=evicts, paused_at=now, until=until)
     for machine in [node] if node else Node.objects.all():
-        record_node_event(machine, "lending", f"{by} has {action}{end}", actor=by.did)
+        record_node_event(machine, "lending", event, actor=by.did)
     _wake_evicted(now)
 
 
@@ -53,7 +52,7 @@ def resume_lending(by: Identity, now: datetime, *, node: Node | None = None) -> 
     LendingPause.objects.filter(pk__in=[pause.pk for pause in pauses]).delete()
     for machine in Node.objects.all():
         if any(pause.covers(machine.pk) for pause in pauses):
-            record_node_event(machine, "lending", f"{by} has resumed lending", actor=by.did)
+            record_node_event(machine, "lending", LendingResumed(str(by)), actor=by.did)
             capacity_freed.send(sender=None, node_id=machine.pk)
 
 
@@ -66,7 +65,7 @@ def reclaim_gpus(node: Node, gpu_keys: Iterable[str], now: datetime) -> None:
         if not earlier.filter(until__gt=now).update(until=until):
             earlier.delete()
             LendingPause.objects.create(node=node, gpu=key, until=until, evicts=True)
-            record_node_event(node, "lending", "its owner uses a GPU, so guests leave that card")
+            record_node_event(node, "lending", GpuReclaimed())
             _wake_evicted(now)
 
 

@@ -76,7 +76,7 @@ class FirewallStatus:
         if self.state is State.FAILS:
             return f"the firewall does not hold: {self.detail}"
         return {
-            State.UNPROVED: "the node has not tested its firewall yet",
+            State.UNPROVED: "the machine has not tested its firewall yet",
             State.HOLDS: "the firewall holds",
             State.OFF: "the firewall is off (DMS_FIREWALL)",
         }[self.state]

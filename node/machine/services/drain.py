@@ -11,6 +11,7 @@ from node.machine.services.ledger import lock_ledger
 from node.machine.signals import capacity_freed
 from node.models import Node, Onboarding, Reservation
 from node.pages.live import publish_live_update
+from node.statements.presence import DrainEnded, DrainFinished, DrainStarted
 
 
 def mark_node_draining(
@@ -29,8 +30,7 @@ def mark_node_draining(
             drain_reason=reason, drain_moves_services=move, drain_deadline=until
         )
         if started:
-            text = "draining: accepts no new work" + (f" ({reason})" if reason else "")
-            record_node_event(node, "draining", text, actor=actor, reason=reason)
+            record_node_event(node, "draining", DrainStarted(reason), actor=actor, reason=reason)
         publish_live_update(f"node.{node.pk}")
     mark_drained_if_empty(node, now)
     return bool(started)
@@ -51,7 +51,7 @@ def clear_node_draining(node: Node, *, actor: str) -> bool:
             )
         )
         if ended:
-            record_node_event(node, "draining", "accepts work again", actor=actor)
+            record_node_event(node, "draining", DrainEnded(), actor=actor)
             capacity_freed.send(sender=None, node_id=node.pk)
     return bool(ended)
 
@@ -65,5 +65,5 @@ def mark_drained_if_empty(node: Node, now: datetime) -> bool:
             Node.objects.filter(pk=node.pk, drained_at=None).exclude(draining_at=None).update(drained_at=now)
         )
         if done:
-            record_node_event(node, "drained", "drained: nothing runs here any more")
+            record_node_event(node, "drained", DrainFinished())
     return bool(done)

@@ -8,6 +8,7 @@ from django.db import transaction
 from django.utils import timezone
 
 from capabilities.rules.product import DMS
+from capabilities.rules.statements import Statement
 from node.machine.rules.gpu_arithmetic import sort_gpus
 from node.machine.rules.gpu_state import GpuState, find_gpu_states, make_gpu_key
 from node.machine.rules.gpus import Gpu
@@ -20,6 +21,7 @@ from node.models import Node, Onboarding
 from node.notice.rules.kinds import Kind
 from node.notice.services import mark_cause_resolved, notify_operators
 from node.selectors import read_row_resources
+from node.statements.resources import GpuFaulty
 
 REASON_MAX = 300
 
@@ -44,7 +46,7 @@ def record_gpu_fault(node: Node, gpu: Gpu, reason: str) -> None:
     Onboarding.objects.filter(pk=offer.pk).update(gpu_faults=offer.gpu_faults | {key: reason})
     if key in offer.gpu_faults:
         return
-    record_node_event(node, "hardware", f"{gpu.label} is faulty: {reason}")
+    record_node_event(node, "hardware", GpuFaulty(gpu.label, reason))
     notify_operators(
         Kind.GPU_FAULTY,
         key=f"{node.pk}:{key}",
@@ -56,7 +58,7 @@ def record_gpu_fault(node: Node, gpu: Gpu, reason: str) -> None:
 
 
 @transaction.atomic
-def clear_gpu_fault(node: Node, key: str, event: str) -> None:
+def clear_gpu_fault(node: Node, key: str, event: Statement) -> None:
     """Forget the fault of a card, so that waiting work may have it. `event` is the line for the node's timeline."""
     offer = lock_ledger(node)
     if offer.gpu_faults.pop(key, None) is None:

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
-from capabilities.rules.statements import PlainText, Statement
+from capabilities.rules.statements import Statement
 from capabilities.statement_columns import build_event_columns
 from node.alarm.services import notify_if_disk_full
 from node.machine.rules.hardware import HardwareFacts, MachineUsage, UsageDocument
@@ -19,6 +19,7 @@ from node.models import ForeignContainer, Node, NodeEvent, UsageSample
 from node.outside import OUTSIDE, HardwareProbe
 from node.pages.live import publish_live_update
 from node.selectors import find_latest_usage_sample
+from node.statements.resources import HardwareChanged
 from node.workers.rules import is_local_node
 
 # The kind of the event that a node's worker writes when it has started.
@@ -95,7 +96,7 @@ def record_hardware_facts(node: Node) -> HardwareFacts:
         Node.objects.filter(pk=node.pk).update(hardware=document, hostname=facts.hostname[:255])
         node.hardware, node.hostname = document, facts.hostname[:255]
         if before and HardwareFacts.parse(before).to_resources() != facts.to_resources():
-            record_node_event(node, "hardware", "the hardware has changed", before=before, after=document)
+            record_node_event(node, "hardware", HardwareChanged(), before=before, after=document)
     return facts
 
 
@@ -120,11 +121,9 @@ def record_usage_sample(node: Node) -> UsageSample:
     return sample
 
 
-def record_node_event(
-    node: Node, kind: str, statement: Statement | str, actor: str = "", **data: Any
-) -> NodeEvent:
+def record_node_event(node: Node, kind: str, statement: Statement, actor: str = "", **data: Any) -> NodeEvent:
     """Write a line of the node's timeline; `actor` is a DID, empty for the node itself."""
-    columns = build_event_columns(PlainText(statement) if isinstance(statement, str) else statement)
+    columns = build_event_columns(statement)
     event = NodeEvent.objects.create(node=node, kind=kind, actor=actor, data=data, **columns)
     publish_live_update(f"node.{node.pk}")
     return event

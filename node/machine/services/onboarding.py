@@ -25,7 +25,6 @@ from node.machine.rules.onboarding import (
     parse_onboarding_offer,
     validate_onboarding_offer,
 )
-from node.machine.rules.quantities import format_byte_size, format_cores
 from node.machine.rules.resources import Resources, add_resources
 from node.machine.services.gpus import clear_gpu_fault
 from node.machine.services.grants import IMAGES
@@ -35,10 +34,9 @@ from node.machine.services.ledger import delete_expired_reservations, ledger, lo
 from node.machine.signals import capacity_freed
 from node.models import Node, Onboarding, Reservation
 from node.selectors import read_row_resources
+from node.statements.resources import FaultyGpuWithdrawn, OfferWithdrawn, ResourcesOffered
 from node.wake import enqueue_on_commit, format_node_queue
 from node.workers.rules import is_local_node
-
-NO_LONGER_OFFERED = "a faulty GPU is no longer offered"
 
 
 def build_onboarding_limits() -> OnboardingLimits:
@@ -144,13 +142,15 @@ def _save_offer(
     else:
         Onboarding.objects.filter(pk=before.pk).update(**values, updated_at=timezone.now())
         for key in before.gpu_faults.keys() - map(make_gpu_key, amount.gpus):
-            clear_gpu_fault(node, key, NO_LONGER_OFFERED)
-    text = (
-        f"{'onboarded' if before is None else 'changed the onboarded resources to'} "
-        f"{format_cores(amount.cpu_centicores)}, {format_byte_size(amount.ram_bytes)} of memory, "
-        f"{format_byte_size(amount.disk_bytes)} of disk, {len(amount.gpus)} GPUs"
+            clear_gpu_fault(node, key, FaultyGpuWithdrawn())
+    event = ResourcesOffered(
+        cpu_centicores=amount.cpu_centicores,
+        ram_bytes=amount.ram_bytes,
+        disk_bytes=amount.disk_bytes,
+        gpu_count=len(amount.gpus),
+        is_change=before is not None,
     )
-    record_node_event(node, "onboarding", text, actor=call.invoker.did, onboarded=amount.document())
+    record_node_event(node, "onboarding", event, actor=call.invoker.did, onboarded=amount.document())
     capacity_freed.send(sender=None, node_id=node.pk)
     return amount
 
@@ -180,10 +180,10 @@ def offboard_machine(call: Call) -> None:
                 ),
             )
         for key in row.gpu_faults:
-            clear_gpu_fault(node, key, NO_LONGER_OFFERED)
+            clear_gpu_fault(node, key, FaultyGpuWithdrawn())
         row.delete()
         remove_kept_containers(node=node)
-        record_node_event(node, "onboarding", "offboarded", actor=call.invoker.did)
+        record_node_event(node, "onboarding", OfferWithdrawn(), actor=call.invoker.did)
 
 
 def is_onboarded(node: Node) -> bool:

@@ -41,6 +41,7 @@ from node.peers.services.peers import (
     upsert_peer,
 )
 from node.peers.services.sending import Destination, PeerResponse, build_peer_destination, invoke_peer
+from node.statements.sites import SiteClockDiffers
 from node.volume.person_keys import COMPARE
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
@@ -159,7 +160,8 @@ def _exchange_hellos(peer: Peer, to: Destination) -> Greeting:
         if payload.get("More") is not True:
             break
     store_renewed_tokens(peer, payload.get("Given"))
-    record_peer_event(peer, PeerEvent.Kind.HELLO, clock, response.rtt_ms)
+    clock_warning = SiteClockDiffers(peer.clock_offset_ms) if clock and peer.clock_offset_ms else None
+    record_peer_event(peer, PeerEvent.Kind.HELLO, clock_warning, response.rtt_ms)
     return Greeting(to.handle.did, response.rtt_ms, clock, added)
 
 

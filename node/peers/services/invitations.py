@@ -60,6 +60,13 @@ from node.peers.services.peers import (
     upsert_peer,
 )
 from node.peers.services.sending import Destination, extract_verified_reply, send_with_retries
+from node.statements.sites import (
+    AgreementEnded,
+    InvitationWithdrawn,
+    InvitedSiteJoined,
+    JoinedSite,
+    SiteInvited,
+)
 
 logger = logging.getLogger(__name__)
 ACCEPT = "/dms/node/peers/accept"
@@ -140,7 +147,7 @@ def invite_site(
         )
         # The token outlives the link, so that `accept` can tell a late site that its invitation has expired.
         services.grant_capabilities(node, link.holder, [ACCEPT], lifetime + KEPT, action="invoke")
-        record_node_event(call.node, "invitation", f"invited {note or 'a site'}", actor=call.invoker.did)
+        record_node_event(call.node, "invitation", SiteInvited(note), actor=call.invoker.did)
     return row, link
 
 
@@ -156,7 +163,7 @@ def withdraw_site_invitation(call: Call, row: Invitation) -> None:
                 status=409,
                 hint=f"end the agreement with the site: {DMS} machines peers end {row.used_by}",
             )
-        record_node_event(call.node, "invitation", f"withdrew an invitation: {row}", actor=call.invoker.did)
+        record_node_event(call.node, "invitation", InvitationWithdrawn(str(row)), actor=call.invoker.did)
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,7 +210,7 @@ def join_peer_site(call: Call, text: str) -> JoinResult:
             store_peer_endpoint(peer, link.endpoint)
             # The hello has little time, so it must not begin with an address that has just failed.
             record_peer_seen(peer, address=used_address)
-        record_node_event(call.node, "peer", f"joined {peer}", actor=call.invoker.did, peer=peer.did)
+        record_node_event(call.node, "peer", JoinedSite(str(peer)), actor=call.invoker.did, peer=peer.did)
         hello.schedule_hellos_to_others(peer)
     try:
         hello.greet_peer(peer)
@@ -306,7 +313,9 @@ def accept_joining_site(call: Call, record_document: Any, token_document: Any, p
         _store_anchor(Anchor.Kind.REQUIRE, issued_token)
         _store_anchor(Anchor.Kind.PROVIDE, received_token)
         peer = upsert_peer(record, Peer.Via.INVITED)
-        record_node_event(call.node, "peer", f"{peer} has joined", actor=row.created_by.did, peer=peer.did)
+        record_node_event(
+            call.node, "peer", InvitedSiteJoined(str(peer)), actor=row.created_by.did, peer=peer.did
+        )
         hello.schedule_hellos_to_others(peer)
     return issued_token
 
@@ -329,9 +338,7 @@ def terminate_agreement(call: Call, peer: Peer) -> int:
             if about == peer.did:
                 anchor.delete()
         record_agreement_end(peer.did)
-        record_node_event(
-            call.node, "peer", f"ended the agreement with {peer}", actor=call.invoker.did, peer=peer.did
-        )
+        record_node_event(call.node, "peer", AgreementEnded(str(peer)), actor=call.invoker.did, peer=peer.did)
         peer.delete()
         reload_endpoint()
     return len(rows)

@@ -17,6 +17,8 @@ from capabilities.key import custody
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
+from capabilities.rules.statements import PlainText, Statement
+from capabilities.statement_columns import build_event_columns
 from node.actors.registry import Call
 from node.hosts.rules.lease import get_own_leader_term
 from node.hosts.selectors import list_host_urls
@@ -34,9 +36,17 @@ from node.peers.services.endpoint import reload_endpoint
 from node.peers.services.host import list_own_multiaddrs
 from node.selectors import get_site_node
 from node.site.selectors import get_site_address
+from node.statements.sites import (
+    SiteAddressesChanged,
+    SiteBlocked,
+    SiteCertificateChanged,
+    SiteClockChanged,
+    SiteShutDown,
+    SiteUnblocked,
+)
 
 SEEN_EVERY = timedelta(seconds=NUMBERS.peer_seen_every_s)
-SHUT_DOWN = "it has shut down"
+TEXT_MAX = 500
 
 
 def list_own_addresses() -> list[str]:
@@ -123,13 +133,9 @@ def upsert_peer(record: AddressRecord, via: str) -> Peer:
             "record": record.document(),
         }
     if "record" in values and peer.record is not None and peer.record.get("tls", "") != record.tls:
-        record_peer_event(
-            peer, PeerEvent.Kind.LEARNED, f"its certificate is now {record.tls or 'a public one'}"
-        )
+        record_peer_event(peer, PeerEvent.Kind.LEARNED, SiteCertificateChanged(record.tls))
     if "record" in values and peer.record is not None and peer.addresses != values["addresses"]:
-        record_peer_event(
-            peer, PeerEvent.Kind.LEARNED, f"its addresses are now {', '.join(record.addresses)}"
-        )
+        record_peer_event(peer, PeerEvent.Kind.LEARNED, SiteAddressesChanged(tuple(record.addresses)))
         if is_endpoint_address(peer.used_address):
             values["used_address"] = ""  # HTTPS may work now, and comes first
     Peer.objects.filter(pk=peer.pk).update(**values)
@@ -171,16 +177,20 @@ def record_response_origin(peer: Peer, data: ResponseBytes) -> None:
         _update_peer(peer, {"answered_as": data.host, "answered_from": data.source})
 
 
-def record_peer_event(peer: Peer, kind: PeerEvent.Kind, text: str = "", rtt_ms: float | None = None) -> None:
+def record_peer_event(
+    peer: Peer, kind: PeerEvent.Kind, details: Statement | None = None, rtt_ms: float | None = None
+) -> None:
     """Add an event to the history of the site."""
-    PeerEvent.objects.create(peer=peer, kind=kind, text=text[:500], rtt_ms=rtt_ms)
+    columns = build_event_columns(details) | {"text": details.describe()[:TEXT_MAX]} if details else {}
+    PeerEvent.objects.create(peer=peer, kind=kind, rtt_ms=rtt_ms, **columns)
 
 
-def record_peer_failure(peer: Peer, reason: str, address: str = "") -> None:
+def record_peer_failure(peer: Peer, cause: Statement, address: str = "") -> None:
     """Record that the site could not be reached, so that the next try begins with another address."""
-    if peer.state != "unreachable" or peer.last_error != reason[:500]:
-        record_peer_event(peer, PeerEvent.Kind.FAILED, reason)
-    values: dict[str, object] = {"last_error": reason[:500], "last_error_at": timezone.now()}
+    error = cause.describe()[:TEXT_MAX]
+    if peer.state != "unreachable" or peer.last_error != error:
+        record_peer_event(peer, PeerEvent.Kind.FAILED, cause)
+    values: dict[str, object] = {"last_error": error, "last_error_at": timezone.now()}
     if address and address == peer.used_address and not is_endpoint_address(address):
         values["used_address"] = next(
             (candidate for candidate in peer.addresses if candidate != address), address
@@ -191,7 +201,7 @@ def record_peer_failure(peer: Peer, reason: str, address: str = "") -> None:
 def record_peer_shutdown(peer: Peer, now: datetime) -> None:
     """Record that the site has said goodbye. It counts as offline until it is heard of again."""
     Peer.objects.filter(pk=peer.pk).update(left_at=now)
-    record_peer_failure(peer, SHUT_DOWN)
+    record_peer_failure(peer, SiteShutDown())
 
 
 def _update_peer(peer: Peer, values: dict[str, object]) -> None:
@@ -207,8 +217,8 @@ def record_clock_offset(peer: Peer, offset_ms: int) -> str:
     Peer.objects.filter(pk=peer.pk).update(clock_offset_ms=offset_ms)
     peer.clock_offset_ms = offset_ms
     if bool(before) != bool(after):
-        text = f"{peer}: {after or 'its clock agrees with ours again'}"
-        record_node_event(get_site_node(), "clock", text, peer=peer.did, offset_ms=offset_ms)
+        event = SiteClockChanged(str(peer), offset_ms)
+        record_node_event(get_site_node(), "clock", event, peer=peer.did, offset_ms=offset_ms)
     return after
 
 
@@ -224,7 +234,8 @@ def block_peer(call: Call, peer: Peer, reason: str) -> None:
             blocked_at=call.now, blocked_reason=reason
         ):
             raise Refusal("already_blocked", f"{peer} is blocked already", status=409)
-        _record_block_event(call, peer, PeerEvent.Kind.BLOCKED, reason)
+        record_peer_event(peer, PeerEvent.Kind.BLOCKED, PlainText(reason) if reason else None)
+        _announce_block_change(call, peer, SiteBlocked(str(peer), reason))
     clear_blocked_cache()
 
 
@@ -237,13 +248,12 @@ def unblock_peer(call: Call, peer: Peer) -> None:
             .update(blocked_at=None, blocked_reason="")
         ):
             raise Refusal("not_blocked", f"{peer} is not blocked", status=409)
-        _record_block_event(call, peer, PeerEvent.Kind.UNBLOCKED)
+        record_peer_event(peer, PeerEvent.Kind.UNBLOCKED)
+        _announce_block_change(call, peer, SiteUnblocked(str(peer)))
     clear_blocked_cache()
 
 
-def _record_block_event(call: Call, peer: Peer, kind: PeerEvent.Kind, reason: str = "") -> None:
-    record_peer_event(peer, kind, reason)
-    text = f"{kind.label} {peer}{f': {reason}' if reason else ''}"
-    record_node_event(call.node, "peer", text, actor=call.invoker.did, peer=peer.did)
+def _announce_block_change(call: Call, peer: Peer, event: Statement) -> None:
+    record_node_event(call.node, "peer", event, actor=call.invoker.did, peer=peer.did)
     reload_endpoint()
     refresh_peer_pages()

@@ -18,6 +18,7 @@ from capabilities.key.rules.keys import InvalidKeyError
 from capabilities.rules.gojson import read_storable_int
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
 from node.actors.actor import get_local_actor
 from node.actors.registry import REGISTRY
 from node.actors.rules.envelope import Envelope, Payload
@@ -41,7 +42,7 @@ from node.peers.selectors.machines import find_site
 from node.peers.services.endpoint import is_endpoint_enabled
 from node.peers.services.host import is_p2p_host_up, wait_for_p2p_host
 from node.peers.services.parallel import run_concurrently
-from node.peers.services.peers import record_peer_failure, record_peer_seen, record_response_origin
+from node.peers.services.peers import TEXT_MAX, record_peer_failure, record_peer_seen, record_response_origin
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
 MS = 1_000_000
@@ -324,7 +325,9 @@ def recording_failure(to: Destination) -> Iterator[None]:
         yield
     except Unreachable as error:
         if to.peer is not None:
-            record_peer_failure(to.peer, error.detail, str(error.members.get("address", "")))
+            record_peer_failure(
+                to.peer, PlainText(error.detail[:TEXT_MAX]), str(error.members.get("address", ""))
+            )
         raise
     except RefusedThere as refused:
         _raise_for_clock_skew(refused, to)

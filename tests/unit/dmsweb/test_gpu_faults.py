@@ -15,6 +15,7 @@ from deployments.services.stop import request_deployment_stop
 from node.machine.services.gpus import clear_gpu_fault, record_gpu_fault
 from node.machine.services.hardware import require_machine_usage
 from node.notice.models import Notice
+from node.statements.resources import GpuRecovered
 from tests.support.gpus.machines import GAMING_PC, MACHINES, RTX_4090, Machine
 from tests.unit.deployments import world
 from tests.unit.dmsweb.gpu_pc import list_cards, make_job
@@ -139,7 +140,7 @@ def test_job_that_dies_of_dead_cuda_during_its_launch_waits_for_the_repair(pc):
     job.refresh_from_db()
     assert job.reason.startswith("queued: ")
 
-    clear_gpu_fault(pc.node, next(iter(pc.node.onboarding.gpu_faults)), "it works again")
+    clear_gpu_fault(pc.node, next(iter(pc.node.onboarding.gpu_faults)), GpuRecovered("GPU 0"))
     pc.advance(job)
     world.started(job.allocations.get())
     assert pc.advance(job) == "Running"

@@ -22,6 +22,7 @@ from node.firewall.selectors import get_firewall_status
 from node.firewall.services import EVENT, record_firewall_verification
 from node.machine.services.hardware import record_node_event
 from node.models import Node
+from node.statements.firewall import FirewallStoppedGuests, FirewallTampered
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.registry import get_executors
 
@@ -34,10 +35,6 @@ logger = logging.getLogger(__name__)
 FAILURES_MAX: Final = 2
 # Starts do not repeat a failed proof that is younger.
 FRESH_S: Final = 10.0
-TAMPERED: Final = (
-    "another program has removed or changed the firewall's table, and the node has loaded it again; "
-    "after `nft flush ruleset` the container engine needs a restart"
-)
 STOPPED: Final = "the node has stopped it, because its firewall cannot be loaded"
 NOT_LOADED_HINT: Final = "The node tries again every few seconds."
 
@@ -103,7 +100,7 @@ class FirewallWatch:
             return FirewallVerification(False, error.detail, NOT_LOADED_HINT)
         self._failures, self._polled_at = 0, self._clock()
         if findings.tampered and self._clock() >= self._quiet_until:
-            record_node_event(node, EVENT, TAMPERED)
+            record_node_event(node, EVENT, FirewallTampered())
             self._due, self._quiet_until = 0.0, self._clock() + NUMBERS.firewall_retry_s
         if not settings.FIREWALL:
             return FirewallVerification(False)
@@ -120,7 +117,7 @@ class FirewallWatch:
                 self._executor.kill(execution_id, Cause.KILLED, STOPPED)
 
         if count := self._executor.firewall.stop_guests(kill):
-            record_node_event(node, EVENT, f"{reason}; containers stopped because of this: {count}")
+            record_node_event(node, EVENT, FirewallStoppedGuests(reason, count))
 
 
 def _reload_status(node: Node) -> FirewallStatus:

@@ -7,18 +7,20 @@ from datetime import datetime, timedelta
 from django.db import transaction
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import Statement
 from deployments.models import Allocation
 from deployments.placement.bids.services.locks import PREFIX
 from deployments.rules import states
 from node.machine.services import ledger
 from node.machine.services.hardware import record_node_event
 from node.models import Node, PortReservation, Reservation
+from node.statements.resources import ReservationRestored, StrayReservationFreed
 
 
-def repair_ledger(node: Node, now: datetime) -> list[str]:
+def repair_ledger(node: Node, now: datetime) -> list[Statement]:
     """Free ledger lines and ports of ended allocations, and add the missing lines of running ones.
 
-    Return a sentence for each repair; each is also an event of the node. Lines younger than a minute are left alone,
+    Return the repairs; each is also an event of the node. Lines younger than a minute are left alone,
     because another process may be working on them.
     """
     old = now - timedelta(seconds=NUMBERS.sweep_idle_s)
@@ -32,14 +34,14 @@ def repair_ledger(node: Node, now: datetime) -> list[str]:
         stray |= set(gone.values_list("allocation_id", flat=True))
     if stray:
         ledger.release_reservations(stray)
-    repairs = [f"{key} has ended or is gone: its resources are freed" for key in sorted(stray)]
+    repairs: list[Statement] = [StrayReservationFreed(key) for key in sorted(stray)]
     counted = Reservation.objects.filter(node=node).values("allocation_id")
     uncounted = alive.filter(status=Allocation.Status.RUNNING, started_at__lt=old).exclude(pk__in=counted)
     for allocation in uncounted:
         _restore_reservation(node, allocation)
-        repairs.append(f"{allocation.pk} runs without a line in the ledger: it is counted again")
-    for text in repairs:
-        record_node_event(node, "ledger", text)
+        repairs.append(ReservationRestored(allocation.pk))
+    for repair in repairs:
+        record_node_event(node, "ledger", repair)
     return repairs
 
 

@@ -29,6 +29,7 @@ from node.hosts.services import remove_host
 from node.machine.services.hardware import record_node_event
 from node.machine.services.kept_containers import remove_kept_containers
 from node.models import Node, Onboarding
+from node.statements.presence import MachineGivenUp
 from node.wake import enqueue_on_commit
 from node.workers.selectors import find_absence_start
 from node.workers.services import mark_node_offline
@@ -66,7 +67,7 @@ def remove_worker_node(call: Call, *, force: bool) -> int:
         Node.objects.filter(pk=node.pk).update(removed_at=call.now)
         Onboarding.objects.filter(node=node).delete()
         remove_kept_containers(node=node)
-        record_node_event(node, "presence", "given up: it is not expected back", actor=call.invoker.did)
+        record_node_event(node, "presence", MachineGivenUp(), actor=call.invoker.did)
     # Only now may backups take the place of its volumes.
     for key in {row.deployment_id for row in remaining}:
         enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")

@@ -19,6 +19,7 @@ from deployments.services import deadlines
 from node.machine.services.hardware import WORKER_STARTED, record_node_event
 from node.models import NodeEvent
 from node.peers.rules.delivery import Unreachable
+from node.statements.presence import MachineOnline
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
     Provider,
@@ -46,7 +47,7 @@ def set_limits(monkeypatch: pytest.MonkeyPatch, **changes: Any) -> None:
 def simulate_restart(here: House, deployment: Deployment, seconds: float) -> None:
     """Let the worker have been started so long ago, when the deployment was where it is."""
     at = timezone.now() - timedelta(seconds=seconds)
-    record_node_event(here.node, WORKER_STARTED, "worker started")
+    record_node_event(here.node, WORKER_STARTED, MachineOnline())
     NodeEvent.objects.filter(kind=WORKER_STARTED).update(at=at)
     Deployment.objects.filter(pk=deployment.pk).update(updated_at=at - timedelta(seconds=1))
 

@@ -10,6 +10,7 @@ import pytest
 from django.utils import timezone
 
 from capabilities.models import AuditEntry
+from capabilities.rules.statements import PlainText
 from deployments.remote.goodbye.services import record_goodbye
 from node.models import Invitation, Onboarding
 from node.peers.rules.consent import QUESTION, SET_CONNECTION
@@ -160,8 +161,8 @@ def test_site_is_offline_only_between_its_goodbye_and_the_next_contact(dms, endp
 
     peer = endpoint.connect_site("gaming-pc", is_direct=True, rtt_ms=3)
     record_goodbye(peer.did, timezone.now())
-    record_peer_failure(peer, "no answer")
+    record_peer_failure(peer, PlainText("no answer"))
     assert read_state() == "Offline"
     record_peer_seen(peer)
-    record_peer_failure(peer, "no answer")
+    record_peer_failure(peer, PlainText("no answer"))
     assert read_state() == "Unreachable"

@@ -65,7 +65,7 @@ def test_onboard_returns_the_offered_resources_and_records_an_event(node: Node) 
         20 * GIB,
     )
     assert invoke(node, "/dms/node/onboarding/status") == {"onboarded": True}
-    assert NodeEvent.objects.get(kind="onboarding").text.startswith("onboarded 2 cores, 4 GiB of memory")
+    assert NodeEvent.objects.get(kind="onboarding").text.startswith("offered 2 cores, 4 GiB of memory")
 
 
 def test_onboard_accepts_plain_request_fields(node: Node) -> None:

@@ -19,5 +19,5 @@ def test_executor_change_found_concurrently_creates_one_event(monkeypatch: pytes
     for node in finders:
         report.record_executors(node)
     assert [event.text for event in NodeEvent.objects.filter(kind="executor")] == [
-        "executor process can be used"
+        "this machine can run programs without a container"
     ]

@@ -18,6 +18,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
 from capabilities.services import ensure_peer_identity
 from deployments.models import Allocation, Job
 from deployments.remote.lending.transfer_rate import GuestRateLimit
@@ -149,7 +150,7 @@ def test_awaited_results_name_the_site_that_cannot_be_reached(link, there, row):
     Allocation.objects.update(
         status="completed", spec=spec_document(results=["out"]), ended_at=timezone.now()
     )
-    record_peer_failure(Peer.objects.get(), "no route")
+    record_peer_failure(Peer.objects.get(), PlainText("no route"))
     with pytest.raises(Refusal, match="are on there, which this site cannot reach") as refused:
         build_results_response(Allocation.objects.get(), row.owner, "", 0)
     assert refused.value.code == "results_awaited"

@@ -12,6 +12,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.nodes.services.reconciliation import repair_ledger
 from deployments.models import Allocation, Deployment
 from node.models import Node, NodeEvent, PortReservation, Reservation
+from node.statements.resources import StrayReservationFreed
 from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db
@@ -56,10 +57,10 @@ def test_orphaned_reservations_and_ports_are_freed_once_they_are_old() -> None:
     assert repair_ledger(node, timezone.now()) == []
     aged()
     said = repair_ledger(node, timezone.now())
-    assert said == [f"{row.pk} has ended or is gone: its resources are freed"]
+    assert said == [StrayReservationFreed(row.pk)]
     assert [line.allocation_id for line in Reservation.objects.all()] == [foreign.pk]
     assert [port.allocation_id for port in PortReservation.objects.all()] == [foreign.pk]
-    assert list(NodeEvent.objects.filter(node=node).values_list("text", flat=True)) == said
+    assert [event.statement for event in NodeEvent.objects.filter(node=node)] == said
     assert repair_ledger(node, timezone.now()) == []
 
 

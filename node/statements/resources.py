@@ -1,0 +1,191 @@
+"""The events of a machine's hardware, its offer, its executors and its images."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Final
+
+from capabilities.rules.statements import Statement, statement
+from node.machine.rules.quantities import format_byte_size, format_cores
+from node.pages.rules.formats import format_count
+
+_ABILITIES: Final = {
+    "docker": "run containers",
+    "vm": "run virtual machines",
+    "process": "run programs without a container",
+}
+
+
+def _describe_ability(executor: str) -> str:
+    return _ABILITIES.get(executor, f"use the executor {executor}")
+
+
+@statement("hardware_changed")
+class HardwareChanged(Statement):
+    """The machine has other processors, memory, disk or GPUs than before."""
+
+    def describe(self) -> str:
+        return "the hardware has changed"
+
+
+@statement("resources_offered")
+class ResourcesOffered(Statement):
+    """An operator has offered resources of the machine, or changed the offer."""
+
+    cpu_centicores: int
+    ram_bytes: int
+    disk_bytes: int
+    gpu_count: int
+    is_change: bool
+
+    def describe(self) -> str:
+        action = "changed the offered resources to" if self.is_change else "offered"
+        return (
+            f"{action} {format_cores(self.cpu_centicores)}, {format_byte_size(self.ram_bytes)} of memory, "
+            f"{format_byte_size(self.disk_bytes)} of disk, {format_count(self.gpu_count, 'GPU')}"
+        )
+
+
+@statement("offer_withdrawn")
+class OfferWithdrawn(Statement):
+    """The machine no longer offers resources."""
+
+    def describe(self) -> str:
+        return "no longer offers resources"
+
+
+@statement("gpu_faulty")
+class GpuFaulty(Statement):
+    """A GPU has failed a check, and gets no work."""
+
+    gpu: str
+    detail: str
+
+    def describe(self) -> str:
+        return f"{self.gpu} is faulty: {self.detail}"
+
+
+@statement("gpu_recovered")
+class GpuRecovered(Statement):
+    """A faulty GPU has passed a check."""
+
+    gpu: str
+
+    def describe(self) -> str:
+        return f"{self.gpu} works again"
+
+
+@statement("faulty_gpu_withdrawn")
+class FaultyGpuWithdrawn(Statement):
+    """A faulty GPU was taken out of the offer."""
+
+    def describe(self) -> str:
+        return "a faulty GPU is no longer offered"
+
+
+@statement("stray_reservation_freed")
+class StrayReservationFreed(Statement):
+    """The ledger still had resources or ports for an allocation that has ended."""
+
+    allocation_id: str
+
+    def describe(self) -> str:
+        return f"{self.allocation_id} has ended or is gone: its resources are freed"
+
+
+@statement("reservation_restored")
+class ReservationRestored(Statement):
+    """The ledger had no resources for a running allocation."""
+
+    allocation_id: str
+
+    def describe(self) -> str:
+        return f"{self.allocation_id} ran without reserved resources: they are reserved again"
+
+
+@statement("benchmark_done")
+class BenchmarkDone(Statement):
+    """A benchmark has measured the machine."""
+
+    def describe(self) -> str:
+        return "benchmark done"
+
+
+@statement("benchmark_failed")
+class BenchmarkFailed(Statement):
+    """A benchmark has no result."""
+
+    cause: Statement
+
+    def describe(self) -> str:
+        return f"no benchmark: {self.cause}"
+
+
+@statement("benchmark_disturbed")
+class BenchmarkDisturbed(Statement):
+    """Work has started between the request of a benchmark and its start."""
+
+    def describe(self) -> str:
+        return "work started on this machine in the meantime"
+
+
+@statement("benchmark_raised")
+class BenchmarkRaised(Statement):
+    """The measuring program has failed."""
+
+    detail: str
+
+    def describe(self) -> str:
+        return f"measuring failed: {self.detail}"
+
+
+@statement("benchmark_interrupted")
+class BenchmarkInterrupted(Statement):
+    """The worker ended while it measured."""
+
+    def describe(self) -> str:
+        return "the worker ended during the benchmark"
+
+
+@statement("executor_available")
+class ExecutorAvailable(Statement):
+    """An executor has passed its check, for the first time or again."""
+
+    executor: str
+
+    def describe(self) -> str:
+        return f"this machine can {_describe_ability(self.executor)}"
+
+
+@statement("executor_unavailable")
+class ExecutorUnavailable(Statement):
+    """An executor has failed its check."""
+
+    executor: str
+    detail: str
+
+    def describe(self) -> str:
+        return f"this machine cannot {_describe_ability(self.executor)}: {self.detail}"
+
+
+@statement("image_deleted")
+class ImageDeleted(Statement):
+    """The machine has deleted an image: for lack of use, or else on request."""
+
+    image: str
+    size_bytes: int
+    unused_since: datetime | None
+
+    def describe(self) -> str:
+        cause = f"unused since {self.unused_since:%Y-%m-%d %H:%M} UTC" if self.unused_since else "on request"
+        return f"deleted the image {self.image} ({format_byte_size(self.size_bytes)}), {cause}"
+
+
+@statement("build_caches_deleted")
+class BuildCachesDeleted(Statement):
+    """The machine has deleted caches that no build used."""
+
+    size_bytes: int
+
+    def describe(self) -> str:
+        return f"deleted caches of builds ({format_byte_size(self.size_bytes)})"
