@@ -12,6 +12,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.workload.model import Workload
 from dmsweb.accounts.services import set_machine_user
+from node.machine.rules.executors import get_abilities
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
 from workers.storage.volume.machine_user import apply_machine_user
@@ -27,7 +28,7 @@ def run_as(tmp_path: Path, name: str, params: dict[str, Any] | None = None, **ch
     allocation = SimpleNamespace(
         owner=SimpleNamespace(user=SimpleNamespace(machine_user=name) if name else None),
         node=SimpleNamespace(name="box"),
-        executor=changes.pop("executor", "docker"),
+        abilities=get_abilities(changes.pop("executor", "docker")),
         deployment=SimpleNamespace(site=changes.pop("site", "")),
     )
     given = {"image": "x"} | (params or {})
