@@ -107,7 +107,7 @@ def listens(address: str, port: int) -> bool:
 
 
 @pytest.mark.ci
-def test_two_nodes_land_on_two_other_sites_answer_and_leave_nothing(idle: Bed, tmp_path: Path) -> None:
+def test_two_ensemble_nodes_run_on_two_other_sites_and_are_cleaned_up(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     # A node opens its firewall only to sites that have answered it. Until then, work uses the private network.
     two.greet(three)
@@ -148,7 +148,7 @@ def test_two_nodes_land_on_two_other_sites_answer_and_leave_nothing(idle: Bed, t
     wait_for(lambda: [held(site) for site in idle.sites] == before, what="what was before", timeout_s=30)
 
 
-def test_places_pins_exclusions_and_prices_are_kept_by_plan_and_deploy(idle: Bed, tmp_path: Path) -> None:
+def test_plan_and_deploy_respect_locations_pins_exclusions_and_prices(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     for site, place in ((one, "NA/US"), (two, "EU/DE"), (three, "AS/CH")):
         site.cli("capability", "--location", place)
@@ -200,7 +200,7 @@ def test_places_pins_exclusions_and_prices_are_kept_by_plan_and_deploy(idle: Bed
             site.cli("capability", "--location", "", "--price", "")
 
 
-def test_an_edge_is_kept_by_what_is_measured(idle: Bed, tmp_path: Path) -> None:
+def test_edge_latency_constraint_uses_measured_round_trips(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     peers = {site.name: peer_of(site) for site in idle.sites}
     idle.cli("slow", "site1-site3", "150")
@@ -220,7 +220,7 @@ def test_an_edge_is_kept_by_what_is_measured(idle: Bed, tmp_path: Path) -> None:
     assert "edge" in failed["reason"]
 
 
-def test_an_edge_asks_for_a_width(idle: Bed, tmp_path: Path) -> None:
+def test_edge_bandwidth_constraint_is_enforced(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     peers = {site.name: peer_of(site) for site in idle.sites}
     # A mebibyte takes a round trip at least, so that no more than 28 Mbit/s are seen over a slow link.
@@ -237,7 +237,7 @@ def test_an_edge_asks_for_a_width(idle: Bed, tmp_path: Path) -> None:
     assert any("kbit/s" in str(reason) for reason in shown["reasons"]), shown["reasons"]
 
 
-def test_a_pin_to_a_site_that_is_away_says_so(idle: Bed, tmp_path: Path) -> None:
+def test_pin_to_an_unreachable_site_fails_with_that_reason(idle: Bed, tmp_path: Path) -> None:
     one, _, three = idle.sites
     peer = peer_of(three)
     idle.cli("partition", "site3|site1,site2")
@@ -248,9 +248,7 @@ def test_a_pin_to_a_site_that_is_away_says_so(idle: Bed, tmp_path: Path) -> None
     assert "cannot be reached" in failed["reason"] or "did not answer" in failed["reason"]
 
 
-def test_files_beside_a_compose_file_travel_to_another_site_which_builds_the_image(
-    idle: Bed, tmp_path: Path
-) -> None:
+def test_compose_build_context_is_sent_to_another_site_and_built_there(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
     (tmp_path / "site").mkdir()
     page = "0123456789abcdef" * 100_000
@@ -281,7 +279,7 @@ def test_files_beside_a_compose_file_travel_to_another_site_which_builds_the_ima
     shut(one, key)
 
 
-def test_what_another_site_ran_starts_there_again(idle: Bed, tmp_path: Path) -> None:
+def test_ended_remote_allocation_restarts_on_the_same_site(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
     there = {"peer": peer_of(two)}
     key = deploy(one, written(tmp_path, ensemble(a=there, b=there, c={"peer": peer_of(one)})))["id"]

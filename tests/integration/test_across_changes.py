@@ -136,7 +136,7 @@ def test_a_guest_moves_to_a_site_that_runs_another_part(bed: Bed, tmp_path: Path
     stays(bed, key)
 
 
-def test_what_a_lost_site_had_moves_to_a_site_that_runs_another_part(bed: Bed, tmp_path: Path) -> None:
+def test_allocation_of_a_lost_site_moves_to_a_site_that_runs_another_part(bed: Bed, tmp_path: Path) -> None:
     one, two, three = bed.sites
     tree = services(mover=REDEPLOY, keeper=on(two))
     two.cli("capability", "--price", "1 EUR")

@@ -22,7 +22,9 @@ def as_before(bed: Bed, before: list[Any]) -> None:
 
 
 @pytest.mark.parametrize("phase", ["Preparing", "Committing", "Provisioning", "Running"])
-def test_cancelled_in_every_phase_it_ends_and_leaves_nothing(idle: Bed, tmp_path: Path, phase: str) -> None:
+def test_cancelling_in_any_phase_ends_the_deployment_and_leaves_nothing(
+    idle: Bed, tmp_path: Path, phase: str
+) -> None:
     one, two, _ = idle.sites
     before = [held(site) for site in idle.sites]
     file = written(tmp_path, ensemble(peer_of(two)))
@@ -38,7 +40,7 @@ def test_cancelled_in_every_phase_it_ends_and_leaves_nothing(idle: Bed, tmp_path
 
 
 @pytest.mark.parametrize("deadline_s", [0.3, 0.8, 4])
-def test_a_deadline_that_passes_says_what_was_waited_for(
+def test_missed_deadline_fails_the_deployment_with_the_reason(
     idle: Bed, tmp_path: Path, deadline_s: float
 ) -> None:
     one, two, _ = idle.sites

@@ -79,7 +79,7 @@ def test_depends_on_holds_between_sites_at_each_start(bed: Bed, tmp_path: Path, 
     assert second.allocation.endswith(".second") and second.since < third.since - 3e9
 
 
-def test_a_group_over_sites_begins_anew_as_a_whole(bed: Bed, tmp_path: Path) -> None:
+def test_group_across_sites_restarts_as_a_whole(bed: Bed, tmp_path: Path) -> None:
     began, one = time.time(), bed.sites[0]
     key = deployed(bed, tmp_path, GROUP)
     homes = places(bed, key)

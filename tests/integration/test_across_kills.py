@@ -98,7 +98,9 @@ def killing(bed: Bed, who: str) -> Callable[[], None]:
 
 
 @pytest.mark.parametrize(("who", "phase"), CASES)
-def test_whoever_dies_in_whatever_phase(idle: Bed, tmp_path: Path, who: str, phase: str) -> None:
+def test_killing_any_party_in_any_phase_runs_nothing_twice(
+    idle: Bed, tmp_path: Path, who: str, phase: str
+) -> None:
     one, two, _ = idle.sites
     provider = peer_of(two)
     before = [held(site) for site in idle.sites]

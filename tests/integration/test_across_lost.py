@@ -12,7 +12,7 @@ from tests.support.testbed import Bed
 from workers.executors.base import LABEL
 
 
-def test_what_a_lost_site_had_is_placed_anew_and_not_run_twice(idle: Bed, tmp_path: Path) -> None:
+def test_allocations_of_a_lost_site_are_placed_again_and_never_run_twice(idle: Bed, tmp_path: Path) -> None:
     one = idle.sites[0]
     before, began = [held(site) for site in idle.sites], time.time()
     tree = {

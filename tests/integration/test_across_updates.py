@@ -81,7 +81,7 @@ def bed(idle: Bed) -> Iterator[Bed]:
     assert not any(lines(site) or site.read("/ports/")["items"] for site in idle.sites)
 
 
-def test_nodes_and_allocations_come_and_go_and_the_others_stay(bed: Bed, tmp_path: Path) -> None:
+def test_update_adds_and_removes_allocations_without_touching_the_others(bed: Bed, tmp_path: Path) -> None:
     one, two, three = bed.sites
     key = deploy(one, written(tmp_path, spread(n=(two, "a"), m=(three, "b"))))["id"]
     steps = (
@@ -106,7 +106,7 @@ def test_nodes_and_allocations_come_and_go_and_the_others_stay(bed: Bed, tmp_pat
         assert (manifest["nodes"].keys(), len(manifest["allocations"])) == (tree["nodes"].keys(), len(after))
 
 
-def test_a_full_provider_takes_an_update_and_its_way_back_on_the_same_port(bed: Bed, tmp_path: Path) -> None:
+def test_full_provider_accepts_an_update_and_rollback_on_the_same_port(bed: Bed, tmp_path: Path) -> None:
     one, two, _ = bed.sites
     node = two.read("/nodes/", ordering="created_at")["items"][0]
     cores = two.read(f"/nodes/{node['id']}/ledger/")["free"]["cpu_cores"]
@@ -146,7 +146,7 @@ def test_a_version_that_crashes_at_a_provider_shows_its_last_lines(bed: Bed, tmp
     assert one.cli("logs", key, "a~2").stdout == "version 2\n"
 
 
-def test_commands_reach_the_instance_that_they_mean_while_two_run(bed: Bed, tmp_path: Path) -> None:
+def test_commands_reach_the_intended_instance_while_two_versions_run(bed: Bed, tmp_path: Path) -> None:
     one, two, _ = bed.sites
     check = {"type": "command", "exec": ["sh", "-c", "[ $V = 1 ] || [ -e /tmp/go ]"], "interval": "1s"}
     check |= {"start_period": "5m"}
@@ -171,7 +171,7 @@ def test_commands_reach_the_instance_that_they_mean_while_two_run(bed: Bed, tmp_
 
 
 @pytest.mark.parametrize("more", [{}, REDEPLOY], ids=["stays", "redeploys"])
-def test_a_cut_in_the_middle_of_an_update_leaves_nothing_twice(bed: Bed, tmp_path: Path, more: Tree) -> None:
+def test_partition_during_an_update_runs_nothing_twice(bed: Bed, tmp_path: Path, more: Tree) -> None:
     one, two, _ = bed.sites
     slow = {"update": {"order": "stop-first"}}
 

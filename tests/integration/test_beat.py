@@ -108,7 +108,7 @@ def test_the_site_and_each_living_node_get_their_tasks_once_an_interval(rig: Rig
 
 
 @pytest.mark.parametrize("away", ["lost_at", "left_at"])
-def test_a_node_that_joins_goes_and_comes_back_is_followed(rig: Rig, away: str) -> None:
+def test_schedule_follows_a_node_that_joins_leaves_and_returns(rig: Rig, away: str) -> None:
     living("host")
     one = rig.beat()
     rig.run(3, one)
@@ -124,7 +124,7 @@ def test_a_node_that_joins_goes_and_comes_back_is_followed(rig: Rig, away: str) 
     assert ("node", "other") in shown()
 
 
-def test_sweep_rests_without_subject_and_resumes_at_next_look(rig: Rig) -> None:
+def test_sweep_slows_down_without_work_and_resumes_at_the_next_check(rig: Rig) -> None:
     rig.app.conf.beat_schedule = {"sweep": every("sweep", 5, EACH_NODE)}
     nodes, scheduler = [living("idle"), living("busy")], rig.beat()
     idle, busy = ((format_node_queue(node.pk), "sweep") for node in nodes)
@@ -165,7 +165,7 @@ def test_overdue_tasks_run_once_right_after_a_suspend(rig: Rig) -> None:
     assert rig.run(20, scheduler) == {}
 
 
-def test_broker_outage_ends_a_rest(unserved: Rig, tmp_path: Path) -> None:
+def test_broker_outage_resumes_idle_sweeps(unserved: Rig, tmp_path: Path) -> None:
     unserved.app.conf.beat_schedule = {"hooks": every("hooks", 5, "network")}
     scheduler = unserved.beat()
     for _ in range(2):
@@ -220,7 +220,7 @@ def test_a_task_is_sent_behind_a_backlog_and_again_after_its_message_was_lost(ri
         assert sum("celery_beat_task" in message for message in rig.take("monitor")) == 1
 
 
-def test_a_new_beat_goes_on_from_the_last_runs(rig: Rig) -> None:
+def test_new_beat_continues_from_the_last_recorded_runs(rig: Rig) -> None:
     with closing(rig.beat()) as first:
         first.tick()
     PeriodicTask.objects.filter(name="hourly").update(last_run_at=timezone.now() - timedelta(minutes=59))
@@ -229,7 +229,7 @@ def test_a_new_beat_goes_on_from_the_last_runs(rig: Rig) -> None:
     assert rig.run(60, second)["monitor", "hourly"] == 1
 
 
-def test_the_rows_follow_the_schedule_of_a_new_version(rig: Rig) -> None:
+def test_periodic_task_rows_follow_the_schedule_of_a_new_version(rig: Rig) -> None:
     with closing(rig.beat()) as old:
         old.tick()
     rig.app.conf.beat_schedule = {
@@ -254,7 +254,7 @@ def test_beat_waits_for_a_broker_that_is_away(unserved: Rig, tmp_path: Path) -> 
     one.close()
 
 
-def test_a_broker_that_goes_between_two_looks_is_one_line_of_the_log(
+def test_broker_outage_between_two_polls_logs_one_line(
     unserved: Rig, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     one = unserved.beat()
@@ -270,7 +270,7 @@ def test_a_broker_that_goes_between_two_looks_is_one_line_of_the_log(
 
 
 @pytest.mark.parametrize(("failing", "sent"), [(("SELECT", "INSERT"), 0), (("INSERT",), 2)])
-def test_beat_outlasts_a_database_that_is_away_or_full(rig: Rig, failing: tuple[str, ...], sent: int) -> None:
+def test_beat_survives_an_unavailable_or_full_database(rig: Rig, failing: tuple[str, ...], sent: int) -> None:
     def fail(execute: Any, statement: str, *rest: Any) -> Any:
         if statement.startswith(failing):
             raise OperationalError("no")

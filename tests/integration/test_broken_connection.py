@@ -25,7 +25,7 @@ def connection(tmp_path: Path) -> Iterator[DatabaseWrapper]:
     made.close()
 
 
-def test_a_broken_connection_heals_at_the_next_task(connection: DatabaseWrapper) -> None:
+def test_broken_database_connection_is_replaced_at_the_next_task(connection: DatabaseWrapper) -> None:
     with connection.cursor() as cursor:
         cursor.execute("CREATE TABLE kept (name TEXT)")
         cursor.executemany("INSERT INTO kept VALUES (%s)", [("x" * 100,)] * ROWS)

@@ -76,7 +76,7 @@ def work(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
     yield until_ready(lambda command: rig.docker.open_terminal(name, command))
 
 
-def test_files_are_seen_copied_and_changed_without_a_program_inside(work: Work) -> None:
+def test_files_are_listed_copied_and_changed_without_tools_in_the_container(work: Work) -> None:
     seen, _ = work("look", "/tmp/out", "0", "10")
     assert [(one["name"], one["type"]) for one in seen["entries"]] == [
         ("empty", "folder"),
@@ -102,7 +102,7 @@ def test_files_are_seen_copied_and_changed_without_a_program_inside(work: Work) 
 
 
 @pytest.mark.parametrize("is_root", [True, False])
-def test_scan_tells_a_saved_file_from_one_that_is_being_written(
+def test_scan_distinguishes_a_saved_file_from_one_being_written(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, is_root: bool
 ) -> None:
     script = "cd /tmp; echo whole >saved; exec 3>written; while :; do echo more >&3; sleep 0.1; done"

@@ -36,7 +36,7 @@ def test_a_cache_serves_the_next_build_of_its_owner_only_until_it_is_cleaned(rig
     assert not scan_volume_folders(rig.home)
 
 
-def test_a_cache_that_outgrows_the_room_ends_the_build(rig: Rig, build: Build) -> None:
+def test_cache_that_exceeds_the_disk_limit_fails_the_build(rig: Rig, build: Build) -> None:
     text = f"{FILLS} head -c 3000000 /dev/zero > /c/large; sleep 100"
     with pytest.raises(ExecutorError, match="it does not fit: no room"):
         rig.docker.start(build(text, too_large=lambda size: "no room" if size > 2_000_000 else ""))

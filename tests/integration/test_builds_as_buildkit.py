@@ -98,7 +98,7 @@ def facts(client: APIClient, image: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.stem)
-def test_the_image_is_that_of_buildkit(
+def test_built_image_matches_the_one_from_buildkit(
     case: Path, judge: NewerEngine, rig: Rig, build: Build, docker_client: DockerClient, tmp_path: Path
 ) -> None:
     text, theirs, ours = case.read_text(), APIClient(base_url=judge.address), docker_client.api

@@ -205,7 +205,7 @@ def test_at_sigterm_all_long_work_stays_due_and_the_next_worker_completes_it(
         assert rows(stock, key, "status, attempt, exit_code") == [(status, 1, 0)]
 
 
-def test_a_worker_ends_without_a_copy_that_hangs_and_the_one_beside_it_takes_over(stock: Stock) -> None:
+def test_worker_exits_despite_a_hanging_copy_and_the_standby_takes_over(stock: Stock) -> None:
     with relay(ENGINE, most_bytes=RESULT_BYTES // 2) as stalling:
         first = start(stock, engine=stalling.host)
         start(stock, "-n second@%h")
@@ -218,7 +218,7 @@ def test_a_worker_ends_without_a_copy_that_hangs_and_the_one_beside_it_takes_ove
 
 
 @pytest.mark.parametrize("how", ["SIGINT", "SIGQUIT", "control"])
-def test_the_other_ways_to_stop_a_worker_end_a_pull_too(
+def test_other_worker_stop_signals_also_interrupt_a_pull(
     stock: Stock, registry: HangingRegistry, how: str
 ) -> None:
     first = start(stock)

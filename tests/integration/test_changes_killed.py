@@ -162,7 +162,7 @@ def harm(bed: Bed, who: str, provider: BedSite) -> tuple[Callable[[], object], C
     return kill, partial(bed.cli, "start", victim.name)
 
 
-def test_a_standby_takes_over_from_a_primary_that_is_cut_off_and_a_new_one_is_found(shop: Shop) -> None:
+def test_standby_replaces_a_cut_off_primary_and_a_new_standby_is_placed(shop: Shop) -> None:
     one, two, three = shop.bed.sites
     shop.deploy(redundancy=1)
     shop.has_standby()
@@ -184,7 +184,7 @@ def test_a_standby_takes_over_from_a_primary_that_is_cut_off_and_a_new_one_is_fo
 
 
 @pytest.mark.parametrize(("who", "phase"), cases(UPDATE))
-def test_an_update_ends_with_one_version_whoever_dies(shop: Shop, who: str, phase: str) -> None:
+def test_update_ends_with_one_version_whichever_party_is_killed(shop: Shop, who: str, phase: str) -> None:
     one, two, _ = shop.bed.sites
     shop.deploy()
     kept, written_before = containers(shop.bed, shop.key)["keep"], shop.runs(two)[0]
@@ -204,7 +204,7 @@ def test_an_update_ends_with_one_version_whoever_dies(shop: Shop, who: str, phas
 
 
 @pytest.mark.parametrize(("who", "phase"), cases(TAKE_OVER))
-def test_a_take_over_ends_with_one_primary_whoever_dies(shop: Shop, who: str, phase: str) -> None:
+def test_failover_ends_with_one_primary_whichever_party_is_killed(shop: Shop, who: str, phase: str) -> None:
     one, two, three = shop.bed.sites
     shop.deploy(redundancy=1)
     shop.has_standby()

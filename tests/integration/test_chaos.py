@@ -23,9 +23,7 @@ ROUNDS = 3 if is_soak() else 2
 
 @given(st.integers(0, 2**32), st.integers(1, 4), st.integers(1, 40))
 @settings(max_examples=30)
-def test_a_plan_is_the_same_for_the_same_seed_and_breaks_everything(
-    seed: int, rounds: int, count: int
-) -> None:
+def test_chaos_plan_is_deterministic_and_covers_every_fault(seed: int, rounds: int, count: int) -> None:
     made = plan(seed, rounds=rounds, deployments=count)
     assert made == plan(seed, rounds=rounds, deployments=count)
     assert len(made.submissions()) == len({one.name for one in made.submissions()}) == count
@@ -39,7 +37,7 @@ def test_a_plan_is_the_same_for_the_same_seed_and_breaks_everything(
     assert restores == [number % 2 == 0 for number in range(rounds)]
 
 
-def test_every_kind_of_the_plan_is_a_valid_ensemble() -> None:
+def test_every_workload_kind_in_the_chaos_plan_is_a_valid_ensemble() -> None:
     made = plan(SEED)
     assert {one.kind for one in made.submissions()} == set(KINDS)
     for one in made.submissions():
@@ -51,7 +49,7 @@ def test_every_kind_of_the_plan_is_a_valid_ensemble() -> None:
 @pytest.mark.parametrize(
     ("processes", "faults_per_round"), rotate([(1, 6), (2, 8)], 1, others=pytest.mark.soak)
 )
-def test_nothing_acknowledged_is_lost(
+def test_random_kills_lose_no_acknowledged_work(
     processes: int, faults_per_round: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for name in ("docker", "root", "assets", "bwrap"):

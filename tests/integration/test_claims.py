@@ -10,9 +10,9 @@ ROUNDS = 3
 PROGRAM = "tests.integration.claim_race"
 
 
-def test_on_sqlite(tmp_path: Path) -> None:
+def test_claim_has_one_owner_among_racing_workers_on_sqlite(tmp_path: Path) -> None:
     race(PROGRAM, ROUNDS, tmp_path)
 
 
-def test_on_postgresql(tmp_path: Path, postgres_url: str) -> None:
+def test_claim_has_one_owner_among_racing_workers_on_postgresql(tmp_path: Path, postgres_url: str) -> None:
     race(PROGRAM, ROUNDS, tmp_path, DATABASE_URL=postgres_url)

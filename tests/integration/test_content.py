@@ -183,7 +183,9 @@ def changes_and_goes_back(shop: Shop, registries: Sequence[Registry], lister: Si
 
 
 @pytest.mark.xdist_group("workers")
-def test_on_a_further_node(docker_client: DockerClient, tmp_path: Path) -> None:
+def test_file_secret_and_tag_changes_roll_out_and_back_on_a_worker_node(
+    docker_client: DockerClient, tmp_path: Path
+) -> None:
     for what in ("assets", "postgres", "redis"):
         require(what)
     with machines() as site, registry(tmp_path / "registry", auth=True) as store:
@@ -197,7 +199,7 @@ def test_on_a_further_node(docker_client: DockerClient, tmp_path: Path) -> None:
             changes_and_goes_back(shop, [store], site.host)
 
 
-def test_on_another_site(idle: Bed, tmp_path: Path) -> None:
+def test_file_secret_and_tag_changes_roll_out_and_back_on_another_site(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
     with ExitStack() as stack:
         # An engine speaks HTTP only with its own loopback, so each site has a process of the same registry there.

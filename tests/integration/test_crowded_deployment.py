@@ -10,9 +10,11 @@ ROUNDS = 8
 PROGRAM = "tests.integration.crowd"
 
 
-def test_on_sqlite(tmp_path: Path) -> None:
+def test_concurrent_workers_neither_deadlock_nor_lose_updates_on_sqlite(tmp_path: Path) -> None:
     race(PROGRAM, ROUNDS, tmp_path)
 
 
-def test_on_postgresql(tmp_path: Path, postgres_url: str) -> None:
+def test_concurrent_workers_neither_deadlock_nor_lose_updates_on_postgresql(
+    tmp_path: Path, postgres_url: str
+) -> None:
     race(PROGRAM, ROUNDS, tmp_path, DATABASE_URL=postgres_url)

@@ -38,7 +38,7 @@ def fill(site, *words, **more):
     return site.cli("volume", "fill", *words, timeout_s=300, **more)
 
 
-def test_a_download_goes_on_after_a_break_and_reaches_no_private_address_unasked(idle):
+def test_download_resumes_after_a_break_and_reaches_private_addresses_only_if_allowed(idle):
     home = idle.sites[0]
     with hub(beside(home)) as server:
         source = f"{server.url}/table.csv#sha256={hashlib.sha256(TABLE).hexdigest()}"
@@ -49,7 +49,7 @@ def test_a_download_goes_on_after_a_break_and_reaches_no_private_address_unasked
     assert server.asked == [("/table.csv", "")] * 2
 
 
-def test_a_model_comes_at_its_revision_with_the_given_token_only(idle):
+def test_model_is_downloaded_at_its_revision_using_only_the_given_token(idle):
     home = idle.sites[0]
     home.cli("secret", "set", "HUB", stdin=TOKEN)
     with hub(beside(home)) as server:
@@ -63,7 +63,7 @@ def test_a_model_comes_at_its_revision_with_the_given_token_only(idle):
     assert all("lab/tiny" in path for path, _ in server.asked)
 
 
-def test_objects_come_from_s3_and_none_from_beside_the_prefix(idle, tmp_path):
+def test_s3_download_fetches_only_objects_under_the_prefix(idle, tmp_path):
     home, (key_id, key) = idle.sites[0], S3_KEYS.values()
     home.cli("secret", "set", "S3", stdin=f"{key_id}:{key}")
     with s3_server(tmp_path, beside(home)) as address:
@@ -139,7 +139,7 @@ def test_two_people_mount_a_dataset_here_and_on_a_lent_machine_until_it_is_withd
     )
 
 
-def test_prepare_a_grid_and_merge_go_on_without_the_laptop_and_over_a_restart(idle):
+def test_prepare_grid_and_merge_chain_survives_client_exit_and_a_site_restart(idle):
     home = idle.sites[0]
 
     def submit(name, script, *options):

@@ -58,7 +58,7 @@ def _removed(folder: Path) -> bool:
     return True
 
 
-def test_a_group_with_processes_limits_its_children_once_they_are_moved_down(
+def test_cgroup_can_limit_children_after_its_processes_move_to_a_subgroup(
     unit: tuple[Path, str, subprocess.Popen[bytes]],
 ) -> None:
     folder, controller, process = unit

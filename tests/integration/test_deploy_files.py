@@ -43,7 +43,9 @@ def upstream() -> Iterator[int]:
 
 
 @pytest.mark.parametrize("name", PROXIES)
-def test_the_site_hears_who_asks(name: str, tmp_path: Path, upstream: int) -> None:
+def test_proxy_configs_forward_client_address_and_scheme_and_log_no_secrets(
+    name: str, tmp_path: Path, upstream: int
+) -> None:
     certificate = TlsProxy(tmp_path).certificate
     plain, secure = free_port(), free_port()
     trust = ssl.create_default_context(cafile=str(certificate))

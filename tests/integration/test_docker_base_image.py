@@ -46,7 +46,7 @@ def obtain(name: str, home: Path) -> None:
     )
 
 
-def test_it_is_built_once_by_many_and_replaced_when_stale(
+def test_base_image_is_built_once_by_concurrent_callers_and_replaced_when_stale(
     reserved: str, docker_client: DockerClient, tmp_path: Path
 ) -> None:
     with ThreadPoolExecutor(4) as pool:
@@ -69,7 +69,7 @@ def test_it_is_built_once_by_many_and_replaced_when_stale(
         docker_client.images.remove(str(built.id), force=True)
 
 
-def test_it_has_what_it_promises(rig: Rig, machine_image: str) -> None:
+def test_base_image_contains_its_documented_programs(rig: Rig, machine_image: str) -> None:
     script = "mkdir /tmp/w; echo hi > /tmp/w/f; httpd -f -p 81 -h /tmp/w & p=$!; "
     script += "for i in $(seq 50); do wget -q -O - http://127.0.0.1:81/f 2>/dev/null && break; sleep 0.1; done; kill $p"
     for name in (base_image.REFERENCE, machine_image):
@@ -77,14 +77,14 @@ def test_it_has_what_it_promises(rig: Rig, machine_image: str) -> None:
         assert "hi\n" in log, name
 
 
-def test_it_has_a_working_nohup(reserved: str, tmp_path: Path, docker_client: DockerClient) -> None:
+def test_base_image_has_a_working_nohup(reserved: str, tmp_path: Path, docker_client: DockerClient) -> None:
     obtain(reserved, tmp_path)
     command = ["sh", "-c", "nohup sh -c 'kill -HUP $$; echo survived' 2>/dev/null; cat nohup.out; true"]
     output = docker_client.containers.run(reserved, command, tty=True, network_mode="none", remove=True)
     assert output.split() == [b"survived"]
 
 
-def test_a_machine_unlike_the_engine_says_so(
+def test_architecture_mismatch_with_the_engine_is_reported(
     reserved: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(base_image.platform, "machine", lambda: "riscv64")  # type: ignore[attr-defined]
@@ -122,7 +122,7 @@ def test_the_registry_of_executors_gives_one_instance_a_process() -> None:
     assert report["docker"].available and report["docker"].version
 
 
-def test_an_image_of_the_machines_programs_is_built_at_its_first_use(
+def test_image_of_host_programs_is_built_at_first_use(
     reserved: str, docker_client: DockerClient, tmp_path: Path
 ) -> None:
     image = ProgramImage(reserved, {"sh": "dash", "seq": "coreutils"}, optional=("no-such-program",))

@@ -37,7 +37,7 @@ def run(rig: Rig, request: ExecutionRequest) -> tuple[str, str]:
     return rig.text(request.execution_id, "stderr"), rig.text(request.execution_id, "stdout")
 
 
-def test_the_folder_becomes_the_image_which_is_used_again_while_nothing_changes(
+def test_folder_is_built_into_an_image_that_is_reused_while_unchanged(
     rig: Rig, build: Build, docker_client: DockerClient
 ) -> None:
     text, show = f"FROM {REFERENCE}\n{STEPS}", "cat /app/a.txt list said; env"
@@ -70,7 +70,7 @@ def test_the_folder_becomes_the_image_which_is_used_again_while_nothing_changes(
             rig.docker.start(request)
 
 
-def test_a_command_has_the_limits_rights_and_network_of_the_allocation_and_ends_at_once(
+def test_build_step_has_the_confinement_of_its_allocation_and_stops_at_once(
     rig: Rig, build: Build, docker_client: DockerClient
 ) -> None:
     stop = threading.Event()
@@ -114,7 +114,7 @@ def test_a_command_has_the_limits_rights_and_network_of_the_allocation_and_ends_
     assert time.monotonic() - began < 20 and not steps()
 
 
-def test_a_build_that_fails_says_why(rig: Rig, build: Build) -> None:
+def test_failed_build_reports_the_reason(rig: Rig, build: Build) -> None:
     request = build(f"FROM {REFERENCE}\nRUN echo the reason; exit 3\n")
     with pytest.raises(ExecutorError, match="ended with code 3") as failed:
         rig.docker.start(request)
@@ -130,7 +130,7 @@ def test_a_build_that_fails_says_why(rig: Rig, build: Build) -> None:
             rig.docker.start(build(f"FROM {REFERENCE}\n{text}\n"))
 
 
-def test_the_health_check_of_an_image_is_known(rig: Rig, build: Build) -> None:
+def test_built_image_keeps_its_healthcheck(rig: Rig, build: Build) -> None:
     run(rig, build(f"FROM {REFERENCE}\nHEALTHCHECK CMD true\nRUN true\n", "true"))
     (name,) = [
         name

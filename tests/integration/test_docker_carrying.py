@@ -66,7 +66,7 @@ def image(rig, docker_client):
     docker_client.images.remove(key, force=True)
 
 
-def test_every_kind_of_change_outlives_two_replacements(rig, image):
+def test_every_kind_of_file_change_survives_two_container_replacements(rig, image):
     files = [{"path": path, "content": "first\n"} for path in ("/given", "/gone")]
     asked = {"params": {"image": image, "files": files}, "default_rights": True}
     first, *later = (ran(rig, attempt(rig, number, CHANGE, **asked)) for number in (1, 2, 3))
@@ -75,7 +75,7 @@ def test_every_kind_of_change_outlives_two_replacements(rig, image):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="device files need root")
-def test_another_gpu_leaves_one_container_of_the_same_image_whose_files_count(rig, docker_client, tmp_path):
+def test_gpu_change_leaves_one_container_whose_files_count_as_disk_usage(rig, docker_client, tmp_path):
     rig.docker.driver = emulated(tmp_path, real=True)
     script = f"[ -e /large ] || head -c {2 * MIB} /dev/zero > /large; {COUNT}; echo $NVIDIA_VISIBLE_DEVICES"
     images = set()
@@ -103,7 +103,7 @@ def test_volumes_keep_their_files_and_modes_also_behind_a_link(rig, image, tmp_p
     assert (said, volume.stat().st_mode & 0o777) == (["3\n", "5\n"], 0o777)
 
 
-def test_the_new_container_has_the_old_image_whatever_its_name_means_now(rig, image, docker_client):
+def test_replacement_keeps_the_old_image_even_if_its_tag_has_moved(rig, image, docker_client):
     script, told = "ls /lab/stays", []
     ran(rig, attempt(rig, 1, script, params={"image": image}))
     docker_client.api.tag(rig.request().workload.image, *image.split(":"))
@@ -134,7 +134,7 @@ def test_a_worker_that_dies_during_the_copy_loses_nothing(rig, docker_client, go
     assert len(containers(rig, docker_client)) == 1
 
 
-def test_an_outdated_container_that_a_worker_left_never_runs_again(rig, docker_client, monkeypatch):
+def test_outdated_container_left_by_a_dead_worker_is_never_restarted(rig, docker_client, monkeypatch):
     ran(rig, first := attempt(rig, 1))
     with monkeypatch.context() as patch, pytest.raises(SystemExit):  # noqa: PT012
         patch.setattr(Resumptions, "remove_predecessor", die)

@@ -8,7 +8,7 @@ from tests.integration.docker_rig import Rig
 from workers.executors.base import ExecutionState
 
 
-def test_fifty_starts_from_eight_threads(rig: Rig) -> None:
+def test_fifty_starts_from_eight_threads_all_run_with_unique_addresses(rig: Rig) -> None:
     requests = [rig.request("sleep", "600", dns_name=f"a{n}") for n in range(50)]
     rig.docker.start(requests[0])
     with ThreadPoolExecutor(8) as pool:

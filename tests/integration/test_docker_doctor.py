@@ -31,7 +31,7 @@ def home(docker_client, tmp_path):
     assert list_trials(docker_client, home) == []
 
 
-def test_trial_has_a_guests_restrictions_and_nodes_ignore_it(home, rig, docker_client):
+def test_trial_container_has_guest_restrictions_and_is_ignored_by_nodes(home, rig, docker_client):
     script = "touch /data/up; until [ -e /data/go ]; do sleep 0.1; done; grep NoNewPrivs /proc/self/status"
     with ThreadPoolExecutor() as pool:
         output = pool.submit(run_trial_container, home.root, script)

@@ -76,7 +76,7 @@ def test_the_end_of_a_deployment_removes_both_networks(rig, docker_client):
 
 
 @pytest.mark.parametrize(("verb", "left"), [(UplinkNetwork.ensure, 1), (UplinkNetwork.remove, 0)])
-def test_the_network_of_the_routers_loses_its_double(rig, docker_client, verb, left):
+def test_duplicate_router_network_is_removed(rig, docker_client, verb, left):
     outside = UplinkNetwork(Engine(), rig.node)
     outside.ensure()
     try:

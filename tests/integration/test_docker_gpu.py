@@ -28,7 +28,9 @@ LOOK = """ls /dev | grep nvidia; cat /usr/local/nvidia/lib64/libcuda.so.1; echo;
 echo > /dev/nvidia0 && echo written"""
 
 
-def test_a_container_sees_its_gpu_alone(rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_container_sees_only_its_granted_gpu(
+    rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     require("root")
     monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
     rig.docker.driver = emulated(tmp_path, real=True)
@@ -81,7 +83,7 @@ def test_a_container_with_a_gpu_or_another_runtime_is_never_updated(
 
 
 @pytest.mark.skipif(ENGINE_VARIABLE not in os.environ, reason="Docker 20.10 has no CDI: ./dms test --engine")
-def test_a_gpu_comes_by_its_cdi_name_or_else_from_the_node(
+def test_gpu_is_passed_by_cdi_name_or_else_by_device_files(
     rig: Rig, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = Path(resolve_engine_socket()).with_name("run") / "cdi"  # the engine's /var/run/cdi

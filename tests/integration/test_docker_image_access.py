@@ -51,7 +51,7 @@ def steps_of(rig: Rig, client: DockerClient, request: ExecutionRequest) -> list[
     return steps[:-1]
 
 
-def test_no_step_of_a_build_serves_another_person_or_site(
+def test_intermediate_build_images_are_hidden_from_other_users_and_sites(
     rig: Rig, other: Rig, build: Build, docker_client: DockerClient
 ) -> None:
     text = f"FROM {REFERENCE}\nCOPY a.txt /a.txt\nENV A=b\nRUN true\n"
@@ -77,9 +77,7 @@ def test_no_step_of_a_build_serves_another_person_or_site(
             rig.docker.start(build(f"FROM {REFERENCE}\n{line}\n", "true", owner_did=build.second))
 
 
-def test_the_cache_of_a_build_serves_its_owner_alone(
-    rig: Rig, build: Build, docker_client: DockerClient
-) -> None:
+def test_build_cache_is_used_only_by_its_owner(rig: Rig, build: Build, docker_client: DockerClient) -> None:
     text = f"FROM {REFERENCE}\nCOPY a.txt /a.txt\nRUN true\n"
     first = steps_of(rig, docker_client, build(text, "true"))
     again = steps_of(rig, docker_client, build(f"{text}ENV A=b\n", "true"))
@@ -88,7 +86,7 @@ def test_the_cache_of_a_build_serves_its_owner_alone(
     assert again[1:] == first
 
 
-def test_what_a_failed_build_leaves_is_its_owners_and_counts(
+def test_leftovers_of_a_failed_build_are_private_and_counted_to_their_owner(
     rig: Rig, build: Build, docker_client: DockerClient
 ) -> None:
     word = uuid.uuid4().hex
@@ -131,7 +129,7 @@ def pull(rig: Rig, image: str, **more: str) -> None:
     rig.docker.stock.pull(rig.request(params={"image": image, "registry_login": LOGIN, **more}))
 
 
-def test_a_private_pull_serves_no_other_site_of_the_engine_also_after_its_tag_has_moved(
+def test_privately_pulled_image_is_hidden_from_other_sites_even_after_its_tag_moves(
     rig: Rig, other: Rig, private: str, docker_client: DockerClient
 ) -> None:
     pull(rig, private)
@@ -148,7 +146,7 @@ def test_a_private_pull_serves_no_other_site_of_the_engine_also_after_its_tag_ha
     assert not docker_client.volumes.list(filters={"label": f"{marks.IMAGE}={old.id}"})
 
 
-def test_a_private_pull_serves_nobody_else_before_its_record_is_written(
+def test_privately_pulled_image_is_protected_before_its_record_is_written(
     rig: Rig, private: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def die(*_: object) -> bool:
@@ -172,7 +170,7 @@ def test_a_refused_or_cancelled_pull_leaves_no_lasting_mark(
     )
 
 
-def test_a_registry_cannot_give_away_what_was_built_here(
+def test_pull_cannot_expose_an_image_built_locally_for_another_user(
     rig: Rig, build: Build, private: str, docker_client: DockerClient
 ) -> None:
     step = steps_of(rig, docker_client, build(f"FROM {REFERENCE}\nCOPY a.txt /\nENV A=b\n", "true"))[1]
@@ -190,7 +188,7 @@ def test_a_registry_cannot_give_away_what_was_built_here(
     assert is_hidden(rig, step)
 
 
-def test_a_record_stays_while_a_build_rests_on_its_image(
+def test_ownership_record_stays_while_a_build_depends_on_its_image(
     rig: Rig, build: Build, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     request = build(f"FROM {REFERENCE}\nRUN true\nENV A=b\n", "true")
@@ -201,7 +199,7 @@ def test_a_record_stays_while_a_build_rests_on_its_image(
     assert is_hidden(rig, step)
 
 
-def test_an_image_pulled_by_hand_serves_other_sites_unless_the_operator_may_have_a_login(
+def test_manually_pulled_image_serves_other_sites_unless_it_may_be_private(
     rig: Rig, closed: Registry, private: str, docker_client: DockerClient, tmp_path: Path
 ) -> None:
     image = docker_client.images.pull(private, auth_config=LOGIN)
@@ -217,7 +215,7 @@ def test_an_image_pulled_by_hand_serves_other_sites_unless_the_operator_may_have
     assert refusal(rig, private, for_other_site=True).cause is Cause.IMAGE_UNAUTHORIZED
 
 
-def test_an_image_made_by_hand_runs_for_everybody_once_it_has_a_name(
+def test_manually_built_image_runs_for_everybody_once_it_is_tagged(
     rig: Rig, docker_client: DockerClient
 ) -> None:
     rig.run("true")  # makes the base image
@@ -234,7 +232,7 @@ def test_an_image_made_by_hand_runs_for_everybody_once_it_has_a_name(
         docker_client.images.remove(str(image.id), force=True)
 
 
-def test_a_name_that_moves_after_its_check_starts_nothing(
+def test_tag_that_moves_after_its_check_fails_the_start(
     rig: Rig, private: str, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rig.run("true")  # makes the base image

@@ -223,7 +223,7 @@ def test_kept_container_starts_each_attempt_with_a_clean_marker(
     assert not list((rig.home / "work/init/markers").iterdir())
 
 
-def test_replacement_of_a_kept_container_has_its_files_and_a_first_process(rig: Rig) -> None:
+def test_replacement_of_a_kept_container_has_its_files_and_the_init_process(rig: Rig) -> None:
     script = f"echo x >> /starts; grep -c x /starts; {ON_TERM}"
     for number in (1, 2):
         params = {"keep_container": True, "environment": [f"PORT={number}"]}
@@ -261,7 +261,7 @@ def test_other_containers_run_their_command_directly(
     assert inspect_container(rig, docker_client)["Path"] == "true"
 
 
-def test_job_runs_without_the_first_process_if_the_engine_does_not_see_it(
+def test_job_runs_without_init_if_the_engine_cannot_see_the_init_binary(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(JobInitFiles, "ensure_runtime", lambda files: True)
@@ -269,7 +269,7 @@ def test_job_runs_without_the_first_process_if_the_engine_does_not_see_it(
     assert (ended.cause, log) == (Cause.COMPLETED, "hello\n")
 
 
-def test_engine_knows_the_stop_timeout(rig: Rig, docker_client: DockerClient) -> None:
+def test_stop_timeout_is_set_on_the_container(rig: Rig, docker_client: DockerClient) -> None:
     request = rig.request("true", params={"stop_grace_period": 300 * 10**9})
     rig.docker.start(replace(request, stop_timeout_s=44.5))
     assert inspect_container(rig, docker_client)["Config"]["StopTimeout"] == 45

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.ci
 SOCKET = Path(resolve_engine_socket())
 
 
-def test_streams_are_separate_and_the_tail_is_the_end(rig: Rig) -> None:
+def test_stdout_and_stderr_are_separate_and_tail_returns_the_last_lines(rig: Rig) -> None:
     execution_id = rig.start("sh", "-c", "for i in 1 2 3; do echo out $i; echo err $i >&2; done")
     rig.ended(execution_id)
     assert rig.text(execution_id, "stdout") == "out 1\nout 2\nout 3\n"
@@ -63,7 +63,7 @@ def test_follow_gets_every_byte_up_to_the_last_line(rig: Rig, kind: str) -> None
     assert rig.docker.inspect(execution_id).state is ExecutionState.EXITED
 
 
-def test_follow_ends_when_nobody_wants_it_any_more(rig: Rig) -> None:
+def test_follow_ends_when_the_reader_stops(rig: Rig) -> None:
     execution_id = rig.start("sh", "-c", "echo first; sleep 600")
     threads = threading.active_count()
     given_up = threading.Event()
@@ -78,7 +78,7 @@ def test_follow_ends_when_nobody_wants_it_any_more(rig: Rig) -> None:
     assert rig.running(execution_id)
 
 
-def test_availability_follows_the_engine_and_the_watch_finds_it_again(
+def test_availability_and_event_watch_recover_after_an_engine_outage(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Engine, "check_availability", uncached(Engine.check_availability))
@@ -122,7 +122,7 @@ def uncached(availability):
     return fresh
 
 
-def test_since_until_and_times(rig: Rig) -> None:
+def test_logs_have_timestamps_and_filter_by_since_and_until(rig: Rig) -> None:
     execution_id = rig.start("sh", "-c", "echo one; sleep 0.6; echo two >&2; sleep 0.6; echo three")
     rig.ended(execution_id)
     pieces = [piece for batch in rig.docker.read_log_pieces(execution_id, LogQuery()) for piece in batch]

@@ -115,7 +115,7 @@ def test_allocations_of_a_deployment_find_each_other_and_no_others(rig: Rig, oth
 
 
 @unless_podman("keeps no ends apart from its containers")
-def test_an_end_of_a_container_that_is_gone_does_not_keep_the_network(
+def test_stale_endpoint_of_a_removed_container_does_not_keep_the_network(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An engine cannot be made to leave one behind: the container is there, and is not listed."""
@@ -126,7 +126,7 @@ def test_an_end_of_a_container_that_is_gone_does_not_keep_the_network(
     assert rig.docker.list_deployments(rig.node) == []
 
 
-def test_what_comes_into_the_network_while_it_is_removed_is_waited_for(
+def test_network_removal_is_retried_if_a_container_joins_meanwhile(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The engine refuses twice: the second time for what was not there, or not yet gone, at the look between."""
@@ -138,7 +138,7 @@ def test_what_comes_into_the_network_while_it_is_removed_is_waited_for(
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_leftover_network_that_a_stranger_uses_keeps_no_other(
+def test_leftover_network_used_by_a_foreign_container_does_not_block_other_cleanup(
     site: Site, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     base.ensure_base_image(docker_client.api, timeout_s=60)
@@ -188,7 +188,7 @@ def networks_of(rig: Rig, client: DockerClient) -> list[str]:
     return sorted(str(one.name) for one in client.networks.list(filters={"label": [f"dms.node={rig.node}"]}))
 
 
-def test_a_later_instance_lends_its_network(rig: Rig) -> None:
+def test_container_can_join_the_network_of_a_later_instance(rig: Rig) -> None:
     vpn, app = (f"{rig.deployment}_node.{name}~2" for name in ("vpn", "app"))
     lender = rig.start("sleep", "600", allocation_id=vpn, dns_name="vpn")
     shown = rig.start("cat", "/proc/net/fib_trie", allocation_id=app, params={"network_mode": "service:vpn"})
@@ -203,7 +203,7 @@ def network_of(rig: Rig, client: DockerClient, request: ExecutionRequest) -> str
     return str(name)
 
 
-def test_the_next_deployment_gets_the_network_that_is_ready(rig: Rig, docker_client: DockerClient) -> None:
+def test_next_deployment_reuses_the_spare_network(rig: Rig, docker_client: DockerClient) -> None:
     rig.docker.keep_spare_network(wanted=True)
     assert networks_of(rig, docker_client) == []  # nobody has needed one yet
     rig.start("sleep", "600")
@@ -322,7 +322,7 @@ def test_a_deployment_keeps_its_network_although_the_file_is_damaged(
     assert [rig.docker._networks.ensure(rig.deployment)] == networks_of(rig, docker_client)
 
 
-def test_a_ready_network_that_has_vanished_is_made_again(rig: Rig, docker_client: DockerClient) -> None:
+def test_vanished_spare_network_is_recreated(rig: Rig, docker_client: DockerClient) -> None:
     rig.start("sleep", "600")
     (own,) = networks_of(rig, docker_client)
     rig.docker.keep_spare_network(wanted=True)
@@ -378,7 +378,7 @@ def test_networks_come_from_the_private_pool_until_it_is_used_up(
 
 
 @pytest.mark.parametrize("text", ["ten", "8.8.0.0/16", "10.231.0.0/24", "10.231.0.1/16"])
-def test_a_private_pool_that_cannot_serve_is_named(
+def test_invalid_private_pool_is_named_in_the_error(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, text: str
 ) -> None:
     monkeypatch.setenv("DMS_PRIVATE_SUBNETS", text)
@@ -386,7 +386,7 @@ def test_a_private_pool_that_cannot_serve_is_named(
         rig.start("true")
 
 
-def test_when_the_engines_addresses_are_used_up_smaller_networks_go_on(
+def test_smaller_subnets_are_used_when_the_engine_address_pools_are_exhausted(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from docker.errors import APIError
@@ -425,12 +425,12 @@ def test_with_a_route_to_the_private_pool_the_networks_share_one_of_the_engines_
     assert len({subnet.supernet(new_prefix=16) for subnet in subnets}) == 1
 
 
-def test_names_differ_between_nodes() -> None:
+def test_container_and_network_names_differ_between_nodes() -> None:
     assert container.format_container_name("did:a", "x") != container.format_container_name("did:b", "x")
     assert network.format_network_name("did:a", "x") != network.format_network_name("did:b", "x")
 
 
-def test_a_container_whose_network_cannot_be_made_does_not_stay(
+def test_container_is_removed_if_its_network_cannot_be_created(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refused(deployment_id: str, *more: object) -> str:

@@ -38,7 +38,7 @@ def parse_proxies(output):
 
 
 @pytest.mark.parametrize("per_engine", [False, True])
-def test_variables_are_those_of_dockers_client(rig, configure, per_engine):
+def test_proxy_variables_match_those_of_the_docker_client(rig, configure, per_engine):
     engine = Engine()
     engine.client()
     section = {"httpProxy": WITH_LOGIN, "httpsProxy": PLAIN, "noProxy": ".lab"}
@@ -53,7 +53,7 @@ def test_variables_are_those_of_dockers_client(rig, configure, per_engine):
 
 
 @pytest.mark.parametrize("get_proxies", [get_container_proxies, get_build_proxies])
-def test_who_gets_what(rig, configure, get_proxies):
+def test_proxy_variables_depend_on_owner_egress_and_grant(rig, configure, get_proxies):
     engine = Engine()
     assert get_proxies(engine, rig.request(of_other_site=True)) == {}
     for reach in (Reach.INTERNET, Reach.NOTHING):

@@ -72,7 +72,7 @@ def test_pull_shows_progress_and_starts(rig: Rig, store: Registry, docker_client
     assert len([percent for percent in percents if 0 < percent < 100]) >= 3
 
 
-def test_missing_images(rig: Rig, store: Registry) -> None:
+def test_missing_image_fails_permanently_and_is_named(rig: Rig, store: Registry) -> None:
     for reference in (f"{store.host}/no/such:1", f"{store.host}/app:no-such-tag", "dms.local/other:1"):
         error = refused(rig, reference)
         assert (error.cause, error.transient) == (Cause.IMAGE_MISSING, False), error.detail
@@ -99,7 +99,7 @@ def test_credentials_come_from_the_operators_docker_config(
         removed(docker_client, reference)
 
 
-def test_a_broken_helper_stops_no_public_pull_and_is_named_where_a_login_is_wanted(
+def test_broken_credential_helper_allows_public_pulls_and_is_named_for_private_ones(
     rig: Rig,
     store: Registry,
     guarded: Registry,
@@ -122,7 +122,7 @@ def test_a_broken_helper_stops_no_public_pull_and_is_named_where_a_login_is_want
     assert "docker-credential-broken is not installed" in error.detail
 
 
-def test_an_image_that_took_a_login_runs_for_those_alone_whom_the_registry_gives_it(
+def test_image_pulled_with_a_login_runs_only_for_users_the_registry_authorizes(
     rig: Rig, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = tmp_path / "docker"
@@ -160,7 +160,7 @@ def test_an_image_that_took_a_login_runs_for_those_alone_whom_the_registry_gives
             removed(docker_client, reference)
 
 
-def test_what_the_machines_owner_put_there_runs_until_the_registry_is_asked(
+def test_preloaded_image_runs_unless_the_pull_policy_contacts_the_registry(
     rig: Rig, docker_client: DockerClient
 ) -> None:
     reference = f"127.0.0.1:{free_port()}/lab/tool:latest"
@@ -179,7 +179,9 @@ def test_what_the_machines_owner_put_there_runs_until_the_registry_is_asked(
     assert error.cause is Cause.IMAGE_MISSING
 
 
-def test_always_takes_the_newest_of_a_name(rig: Rig, store: Registry, docker_client: DockerClient) -> None:
+def test_pull_policy_always_fetches_the_newest_image(
+    rig: Rig, store: Registry, docker_client: DockerClient
+) -> None:
     reference = f"{store.host}/moving:1"
     push(docker_client, reference)
     params = {"image": reference, "cmd": []}
@@ -199,7 +201,7 @@ def test_always_takes_the_newest_of_a_name(rig: Rig, store: Registry, docker_cli
         removed(docker_client, "dms-test/kept:1")
 
 
-def test_an_image_for_another_machine_is_refused_before_it_starts(
+def test_image_for_another_architecture_is_refused_before_it_starts(
     rig: Rig, docker_client: DockerClient
 ) -> None:
     other = "arm64" if docker_client.version()["Arch"] == "amd64" else "amd64"
@@ -255,12 +257,14 @@ def foreign(reference: str, architecture: str) -> bytes:
     return whole.getvalue()
 
 
-def test_no_registry_there(rig: Rig) -> None:
+def test_unreachable_registry_is_a_transient_error(rig: Rig) -> None:
     error = refused(rig, f"127.0.0.1:{free_port()}/app:1")
     assert (error.cause, error.transient) == (Cause.REGISTRY_UNREACHABLE, True)
 
 
-def test_registry_dies_in_the_middle(tmp_path: Path, docker_client: DockerClient) -> None:
+def test_registry_dying_during_a_pull_is_a_transient_error(
+    tmp_path: Path, docker_client: DockerClient
+) -> None:
     notes: list[str] = []
     with registry(tmp_path) as dying, relay(dying.port, 2 << 20) as slow:
         push(docker_client, f"{dying.host}/big:1", size=8 << 20)
@@ -327,7 +331,7 @@ def test_a_pull_that_stops_within_a_layer_can_be_cancelled(
         assert hung(f"{stuck.host}/stuck:1", stuck.stalled.is_set) < HUNG_S
 
 
-def test_pull_can_be_cancelled_and_runs_out_of_time(store: Registry, docker_client: DockerClient) -> None:
+def test_pull_can_be_cancelled_and_times_out(store: Registry, docker_client: DockerClient) -> None:
     with relay(store.port, 1 << 20) as slow:
         push(docker_client, f"{store.host}/slow:1", size=8 << 20)
         notes: list[str] = []

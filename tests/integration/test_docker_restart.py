@@ -43,7 +43,9 @@ def engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> I
         pytest.param(signal.SIGKILL, id="killed"),
     ],
 )
-def test_an_engines_restart_is_its_own_cause(engine: OwnEngine, how: signal.Signals, tmp_path: Path) -> None:
+def test_engine_restart_is_reported_as_its_own_exit_cause(
+    engine: OwnEngine, how: signal.Signals, tmp_path: Path
+) -> None:
     rig = Rig(tmp_path)
     service = rig.start("sleep", "600")
     polite = {code: rig.start("sh", "-c", TRAP.format(code), type=kind) for code, kind in POLITE.items()}
@@ -91,7 +93,7 @@ def test_shutdown_interrupts_only_the_jobs_that_still_run(engine: OwnEngine, tmp
 
 
 @pytest.mark.parametrize("engine", ["ends its containers"], indirect=True)
-def test_shutdown_interrupts_a_job_without_first_process_on_an_invisible_engine(
+def test_shutdown_interrupts_a_job_without_init_on_an_engine_in_another_namespace(
     engine: OwnEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(causes, "find_engine_start_time", lambda address: None)
@@ -107,7 +109,7 @@ def test_shutdown_interrupts_a_job_without_first_process_on_an_invisible_engine(
 
 @pytest.mark.parametrize("engine", ["live-restore"], indirect=True)
 @pytest.mark.parametrize("kind", ["task", "service"])
-def test_an_end_that_nobody_saw_while_the_engine_was_away_is_the_engines_doing(
+def test_exit_unseen_during_an_engine_outage_is_attributed_to_the_engine_restart(
     engine: OwnEngine, kind: str, tmp_path: Path
 ) -> None:
     rig = Rig(tmp_path)
@@ -127,7 +129,7 @@ def test_an_end_that_nobody_saw_while_the_engine_was_away_is_the_engines_doing(
     assert "restart" in ended.detail
 
 
-def test_what_a_killed_start_left_below_the_engine_does_not_stop_the_next_one(
+def test_runtime_leftovers_of_a_killed_start_do_not_block_the_next_start(
     engine: OwnEngine, tmp_path: Path
 ) -> None:
     rig = Rig(tmp_path)
@@ -161,7 +163,7 @@ def test_what_a_killed_start_left_below_the_engine_does_not_stop_the_next_one(
         ("failed to create shim task: no such file", False),
     ],
 )
-def test_the_words_for_it(text: str, expected: bool) -> None:
+def test_leftover_errors_are_recognized_by_their_message(text: str, expected: bool) -> None:
     assert is_leftover_error(text) is expected
 
 

@@ -24,7 +24,7 @@ from workers.storage.volume import folders
 pytestmark = pytest.mark.ci
 
 
-def test_exit_codes_and_causes(rig: Rig) -> None:
+def test_exit_reports_its_code_cause_and_times(rig: Rig) -> None:
     for command, cause, code, words in (
         (["true"], Cause.COMPLETED, 0, "exit code 0"),
         (["sh", "-c", "exit 3"], Cause.EXIT_CODE, 3, "exit code 3"),
@@ -39,7 +39,7 @@ def test_exit_codes_and_causes(rig: Rig) -> None:
         assert found.started_at <= found.ended_at
 
 
-def test_a_start_that_the_engine_refuses_speaks_and_leaves_nothing(
+def test_start_refused_by_the_engine_reports_the_reason_and_leaves_nothing(
     rig: Rig, docker_client: DockerClient
 ) -> None:
     request = rig.request("true", params={"working_directory": "not/absolute"})
@@ -52,7 +52,7 @@ def test_a_start_that_the_engine_refuses_speaks_and_leaves_nothing(
     assert rig.docker.list_executions(rig.node) == []
 
 
-def test_out_of_memory_is_told_apart_from_a_kill(rig: Rig, docker_client: DockerClient) -> None:
+def test_out_of_memory_is_distinguished_from_a_kill(rig: Rig, docker_client: DockerClient) -> None:
     found, _ = rig.run("sh", "-c", "x=aaaaaaaa; while true; do x=$x$x; done", ram_bytes=16 << 20)
     assert (found.cause, found.exit_code) == (Cause.OOM_KILLED, 137)
     assert "16 MiB" in found.detail
@@ -63,7 +63,7 @@ def test_out_of_memory_is_told_apart_from_a_kill(rig: Rig, docker_client: Docker
 
 
 @unless_podman("does not tell when memory ran out")
-def test_who_is_ended_as_unhealthy_while_memory_runs_out_ended_for_memory(rig: Rig) -> None:
+def test_unhealthy_kill_during_memory_exhaustion_is_reported_as_out_of_memory(rig: Rig) -> None:
     eats = "sh -c 'x=aaaaaaaa; while true; do x=$x$x; done'"
     for before, cause in ((eats, Cause.OOM_KILLED), ("true", Cause.UNHEALTHY)):
         execution_id = rig.start("sh", "-c", f"{before}; echo done; sleep 600", ram_bytes=16 << 20)
@@ -104,14 +104,14 @@ def test_limits_labels_and_confinement_reach_the_kernel(rig: Rig, docker_client:
     assert bounding >> 0 & 1  # CHOWN
 
 
-def test_a_fork_bomb_meets_the_limit_of_processes(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fork_bomb_hits_the_process_limit(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     limited = replace(NUMBERS, container_pids_max=16)
     monkeypatch.setattr("workers.executors.docker.launch.NUMBERS", limited)
     found, log = rig.run("sh", "-c", "for i in $(seq 40); do sleep 9 & done; echo survived")
     assert "fork" in log.lower()
 
 
-def test_environment_entrypoint_directory_user_and_hosts(rig: Rig) -> None:
+def test_environment_entrypoint_directory_user_and_hosts_are_applied(rig: Rig) -> None:
     params = {
         "entrypoint": [
             "sh",
@@ -158,7 +158,7 @@ def test_provision_scripts_keep_the_images_own_command(rig: Rig, docker_client: 
         docker_client.images.remove(tag)
 
 
-def test_starting_twice_adopts(rig: Rig) -> None:
+def test_second_start_adopts_the_existing_container(rig: Rig) -> None:
     request = rig.request("sleep", "600")
     with ThreadPoolExecutor(4) as pool:
         found = list(pool.map(lambda _: rig.docker.start(request), range(4)))
@@ -172,7 +172,7 @@ def test_starting_twice_adopts(rig: Rig) -> None:
     assert twin.docker.start(request).cause is Cause.STOPPED
 
 
-def test_stop_asks_first_and_kills_after_the_grace(rig: Rig) -> None:
+def test_stop_signals_first_and_kills_after_the_grace_period(rig: Rig) -> None:
     polite = rig.start(
         "sh", "-c", "trap 'echo bye; exit 0' TERM; echo ready; while true; do sleep 0.05; done"
     )
@@ -205,7 +205,7 @@ def test_a_kill_is_remembered_with_its_reason_by_other_processes_too(rig: Rig) -
     assert rig.docker.inspect(ended).cause is Cause.COMPLETED
 
 
-def test_disk_use_is_that_of_its_own_layer(rig: Rig) -> None:
+def test_disk_usage_counts_only_the_writable_layer(rig: Rig) -> None:
     mounts = folders.prepare_volume_mounts(
         [
             {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"},
@@ -227,7 +227,9 @@ def test_disk_use_is_that_of_its_own_layer(rig: Rig) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may measure the engine's own volumes")
-def test_volumes_of_the_image_count_and_go_with_the_container(rig: Rig, docker_client: DockerClient) -> None:
+def test_image_volumes_count_as_disk_usage_and_are_removed_with_the_container(
+    rig: Rig, docker_client: DockerClient
+) -> None:
     rig.run("true")
     repository = f"dms-test/{rig.deployment}"
     container = docker_client.containers.run(
@@ -268,7 +270,7 @@ def test_nodes_on_one_engine_do_not_see_each_other(rig: Rig, other: Rig) -> None
         rig.docker.start(other.request("true"))
 
 
-def test_what_the_owner_has_not_enabled_is_refused_again(rig: Rig) -> None:
+def test_executor_refuses_options_that_the_owner_has_not_allowed(rig: Rig) -> None:
     for params in (
         {"privileged": True},
         {"network_mode": "host"},
@@ -286,7 +288,7 @@ def test_what_the_owner_has_not_enabled_is_refused_again(rig: Rig) -> None:
     assert int(log.split()[1], 16) >> 13 & 1
 
 
-def test_watch_reports_each_end_once_and_what_ended_unseen(rig: Rig, other: Rig) -> None:
+def test_watch_reports_each_exit_once_including_missed_ones(rig: Rig, other: Rig) -> None:
     before = rig.start("true")
     rig.ended(before)
     seen: list[str] = []
@@ -305,7 +307,7 @@ def test_watch_reports_each_end_once_and_what_ended_unseen(rig: Rig, other: Rig)
     assert seen == [before, later]
 
 
-def test_causes_survive_as_files_and_go_with_the_container(rig: Rig) -> None:
+def test_exit_causes_are_stored_in_files_and_removed_with_the_container(rig: Rig) -> None:
     execution_id = rig.start("sleep", "600")
     rig.docker.stop(execution_id, 0)
     folder: Path = rig.home / "work" / "causes"

@@ -62,7 +62,7 @@ def group() -> Iterator[Path]:
         made.rmdir()
 
 
-def test_the_kernel_ends_the_one_furthest_over_its_reservation(
+def test_kernel_kills_the_container_furthest_over_its_memory_reservation(
     group: Path, rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made = spec.build_container_document

@@ -53,13 +53,13 @@ def share(rig: Rig, execution_id: str) -> float:
     return 100 * (after.cpu_ns - before.cpu_ns) / (after.read_ns - before.read_ns)
 
 
-def test_a_busy_loop_gets_its_grant_and_no_more(rig: Rig) -> None:
+def test_busy_loop_is_limited_to_its_cpu_grant(rig: Rig) -> None:
     execution_id = rig.start(*BUSY, cpu_centicores=20)
     # A loaded machine may give less; never more, but for one period of the limit at each end.
     assert 2 < share(rig, execution_id) < 27
 
 
-def test_memory_that_is_held_is_counted_and_the_limit_said(rig: Rig) -> None:
+def test_stats_report_used_memory_and_the_limit(rig: Rig) -> None:
     execution_id = rig.start(*HOLDS, ram_bytes=256 * MIB)
     told = until(rig, execution_id, lambda told: told.ram_used_bytes >= 24 * MIB, "24 MiB in use")
     assert told.ram_limit_bytes == 256 * MIB
@@ -67,7 +67,7 @@ def test_memory_that_is_held_is_counted_and_the_limit_said(rig: Rig) -> None:
     assert told.pids >= 1
 
 
-def test_what_is_written_is_counted(rig: Rig) -> None:
+def test_written_bytes_count_as_disk_usage(rig: Rig) -> None:
     execution_id = rig.start(*WRITES)
     until(rig, execution_id, lambda told: (told.written_bytes or 0) >= 8 * MIB, "8 MiB written")
     assert stats(rig, execution_id).disk_used_bytes is None
@@ -75,7 +75,7 @@ def test_what_is_written_is_counted(rig: Rig) -> None:
     assert (stats(rig, execution_id).disk_used_bytes or 0) >= 8 * MIB
 
 
-def test_bytes_between_two_allocations(rig: Rig) -> None:
+def test_traffic_between_two_allocations_is_counted(rig: Rig) -> None:
     serve = "mkdir /w; head -c 4194304 /dev/urandom > /w/f; httpd -f -p 8080 -h /w"
     server = rig.start("sh", "-c", serve, dns_name="server")
     get = "until timeout 20 wget -q -O /dev/null http://server:8080/f; do sleep 0.2; done; sleep 1000"
@@ -84,9 +84,7 @@ def test_bytes_between_two_allocations(rig: Rig) -> None:
     assert (stats(rig, server).tx_bytes or 0) >= 4 * MIB
 
 
-def test_the_engine_says_the_same_where_files_cannot_be_read(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_engine_api_stats_match_the_cgroup_stats(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     execution_id = rig.start(*HOLDS, ram_bytes=256 * MIB)
     until(rig, execution_id, lambda told: told.ram_used_bytes >= 24 * MIB, "24 MiB in use")
     seen = stats(rig, execution_id)
@@ -98,12 +96,12 @@ def test_the_engine_says_the_same_where_files_cannot_be_read(
     assert asked.rx_bytes is not None
 
 
-def test_what_does_not_run_is_left_out(rig: Rig) -> None:
+def test_stats_omit_containers_that_are_not_running(rig: Rig) -> None:
     execution, _ = rig.run("true")
     assert rig.docker.read_stats([execution.execution_id, "never-was"]) == {}
 
 
-def test_an_engine_that_hangs_delays_nothing_that_is_known(
+def test_hanging_engine_does_not_delay_stats_of_known_containers(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     known, unknown = rig.start("sleep", "1000"), rig.start("sleep", "1000")
@@ -151,7 +149,7 @@ def test_foreign_containers_are_seen_with_limits_and_use(rig: Rig, stranger: str
     assert not any(rig.docker.inspect(own).execution_id in other.name for other in found.values())
 
 
-def test_another_node_s_containers_are_foreign(rig: Rig, other: Rig) -> None:
+def test_containers_of_another_node_count_as_foreign(rig: Rig, other: Rig) -> None:
     other.start("sleep", "1000")
     theirs = [one for one in rig.docker.list_external_containers(rig.node) if one.other_node]
     assert theirs

@@ -61,7 +61,7 @@ def tunnel(rig, name, port, address=""):
     return link
 
 
-def test_health_checks_give_the_answers_of_the_service(rig, web):
+def test_health_checks_reach_the_service_through_the_tunnel(rig, web):
     assert asked_of(
         rig, web, type="http", endpoint="/health", port=8080, response=ExpectedResponse(value="well")
     ).good

@@ -80,7 +80,7 @@ def connected(bed: Bed) -> bool:
     return bool(seen(one, two)["connected"] and seen(two, one)["connected"])
 
 
-def test_each_has_told_the_other_both_ways(bed):
+def test_both_sites_learn_the_https_and_libp2p_addresses_of_each_other(bed):
     one, two = bed.sites
     for here, there in ((one, two), (two, one)):
         wait_for(
@@ -105,13 +105,13 @@ def test_a_broadcast_of_one_is_answered_by_both(bed):
     wait_for(answered, timeout_s=60, what="the other site's answer", every_s=1.0)
 
 
-def test_what_loses_https_goes_on_over_libp2p(bed):
+def test_messages_use_libp2p_when_https_is_cut(bed):
     with cut(bed, HTTPS):
         talk(bed, "libp2p")
     talk(bed, "libp2p")
 
 
-def test_what_loses_libp2p_goes_on_over_https(bed):
+def test_messages_use_https_when_libp2p_is_cut(bed):
     with cut(bed, LIBP2P):
         talk(bed, "https")
         wait_for(lambda: not connected(bed), timeout_s=60, what="the loss to be seen", every_s=0.5)
@@ -119,7 +119,7 @@ def test_what_loses_libp2p_goes_on_over_https(bed):
     wait_for(lambda: connected(bed), timeout_s=60, what="the connection again", every_s=0.3)
 
 
-def test_nothing_went_wrong_without_being_said(bed):
+def test_no_site_logged_a_traceback(bed):
     for site in bed.sites:
         for log in (site.home / "log").glob("*.log"):
             assert "Traceback" not in log.read_text(errors="replace"), log

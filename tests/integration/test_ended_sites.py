@@ -69,7 +69,7 @@ def ended_and_invited_again(site: BedSite, gone: BedSite, common: BedSite, folde
     shut(gone, again)
 
 
-def test_an_ended_site_stays_out_though_a_third_one_knows_both(idle: Bed, tmp_path: Path) -> None:
+def test_removed_site_stays_out_although_a_third_site_knows_both(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     ended_and_invited_again(one, three, two, tmp_path)
 
@@ -96,7 +96,7 @@ def test_sites_that_met_through_a_common_one_work_for_each_other(idle: Bed, tmp_
         join(two, three)
 
 
-def test_a_revocation_says_that_a_third_site_still_lets_the_site_in(idle: Bed, tmp_path: Path) -> None:
+def test_revocation_reports_access_that_remains_through_a_third_site(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
     pinned = written(tmp_path, ensemble(a={"peer": peer_of(one)}))
     job = deploy(two, pinned)["id"]

@@ -75,7 +75,7 @@ def text(row: Allocation, stopped: Callable[[], bool] = lambda: False, **how: An
     return b"".join(AllocationLogs().read(row.pk, LogQuery(stream="stdout", **how), stopped=stopped))
 
 
-def test_a_start_that_nobody_foresaw_failing_fails_with_its_reason(node: Node) -> None:
+def test_unexpected_start_error_fails_the_allocation_with_its_reason(node: Node) -> None:
     row = submit(node, "task", "true").allocations.get()
     Allocation.objects.filter(pk=row.pk).update(granted={"cpu": "?"})
     run.allocation_start(row.pk)
@@ -86,7 +86,7 @@ def test_a_start_that_nobody_foresaw_failing_fails_with_its_reason(node: Node) -
     assert not Reservation.objects.exists()
 
 
-def test_a_row_that_cannot_be_read_keeps_no_other_waiting(node: Node) -> None:
+def test_unreadable_deployment_does_not_block_others(node: Node) -> None:
     broken = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
     broken.versions.update(ensemble={"V1": {"allocations": 1}})
     good = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
@@ -96,7 +96,7 @@ def test_a_row_that_cannot_be_read_keeps_no_other_waiting(node: Node) -> None:
     assert (broken.status, broken.reason.partition(":")[0]) == (states.FAILED, "its ensemble cannot be read")
 
 
-def test_what_runs_goes_on_if_its_version_cannot_be_read_and_can_be_stopped(node: Node) -> None:
+def test_running_allocation_with_an_unreadable_version_continues_and_can_be_stopped(node: Node) -> None:
     row = started(node, "service", "sleep", "600")
     row.deployment.versions.update(ensemble={"V1": {"allocations": 1}})
     for cached in (load_version_ensemble, load_version_allocations):
@@ -108,7 +108,7 @@ def test_what_runs_goes_on_if_its_version_cannot_be_read_and_can_be_stopped(node
     assert status_of(row) == states.COMPLETED
 
 
-def test_the_sweep_leaves_alone_what_just_runs(node: Node) -> None:
+def test_sweep_skips_steadily_running_deployments(node: Node) -> None:
     row = started(node, "service", "sleep", "600")
     assert status_of(row) == states.RUNNING
     assert list_advanceable_deployments(node, timezone.now()) == []
@@ -120,7 +120,7 @@ def test_the_sweep_leaves_alone_what_just_runs(node: Node) -> None:
     assert list_advanceable_deployments(node, timezone.now()) == []
 
 
-def test_what_has_passed_its_deadline_is_not_started_any_more(node: Node) -> None:
+def test_allocation_past_its_deadline_is_not_started(node: Node) -> None:
     deployment = submit(node, "service", "sleep", "600")
     late = timezone.now() - timedelta(seconds=1)
     Deployment.objects.filter(pk=deployment.pk).update(deadline_at=late)
@@ -130,7 +130,7 @@ def test_what_has_passed_its_deadline_is_not_started_any_more(node: Node) -> Non
     assert deployment.allocations.get().status == "terminated"
 
 
-def test_a_node_is_told_once_to_stop_the_allocations_of_a_deployment(
+def test_node_is_woken_once_to_stop_the_allocations_of_a_deployment(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     deployment = submit(node, "service", "sleep", "600", count=6)
@@ -149,7 +149,7 @@ def test_a_node_is_told_once_to_stop_the_allocations_of_a_deployment(
     assert woken == [deployment.pk]
 
 
-def test_what_never_ran_can_be_stopped_without_its_engine(
+def test_pending_allocation_can_be_stopped_without_its_engine(
     node: Node, monkeypatch: pytest.MonkeyPatch, tmp_path: Any
 ) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/nothing.sock")
@@ -168,7 +168,7 @@ def test_what_never_ran_can_be_stopped_without_its_engine(
     registry._executors_by_process.clear()
 
 
-def test_restart_outlasts_a_port_that_is_in_use(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restart_waits_for_a_port_that_is_in_use(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     row = started(node, "service", "sleep", "600")
     executor = registry.get_executors(node.identity.did)["process"]
 
@@ -187,7 +187,9 @@ def test_restart_outlasts_a_port_that_is_in_use(node: Node, monkeypatch: pytest.
     assert (row.status, row.attempt) == ("running", 2)
 
 
-def test_a_stop_that_waits_for_the_engine_says_so(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_that_waits_for_the_engine_shows_that_as_progress(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     row = started(node, "service", "sleep", "600")
     executor = registry.get_executors(node.identity.did)["process"]
 
@@ -215,7 +217,7 @@ def test_an_ended_allocation_leaves_no_folder(node: Node) -> None:
     assert not get_attempt_work_dir(row).exists()
 
 
-def test_a_sweep_does_not_end_a_deployment_that_still_has_something_on_the_machine(
+def test_sweep_does_not_end_a_deployment_that_still_has_executions(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = started(node, "task", "sleep", "2")
@@ -239,7 +241,7 @@ def test_a_sweep_does_not_end_a_deployment_that_still_has_something_on_the_machi
     assert seen == [states.RUNNING]
 
 
-def test_a_disk_that_is_full_of_it_ends_an_allocation(node: Node) -> None:
+def test_allocation_that_exceeds_its_disk_limit_is_ended(node: Node) -> None:
     row = started(node, "service", "sh", "-c", FILL)
     executor = registry.get_executors(node.identity.did)["process"]
     # The sandbox may be ended for it before the script is done.
@@ -251,7 +253,7 @@ def test_a_disk_that_is_full_of_it_ends_an_allocation(node: Node) -> None:
     assert "disk limit" in Deployment.objects.get(pk=row.deployment_id).reason
 
 
-def test_what_is_just_being_removed_uses_no_disk(node: Node) -> None:
+def test_execution_being_removed_reports_no_disk_usage(node: Node) -> None:
     row = started(node, "service", "sleep", "600")
     executor = registry.get_executors(node.identity.did)["process"]
     (work,) = settings.DMS_HOME.path("work", "process").glob(f"*/{row.execution_id}/work")
@@ -259,7 +261,9 @@ def test_what_is_just_being_removed_uses_no_disk(node: Node) -> None:
     assert executor.measure_disk_usage(row.execution_id) == 0
 
 
-def test_a_kept_log_is_never_replaced_by_less(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stored_log_is_not_overwritten_when_the_execution_is_gone(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     row = started(node, "service", "sh", "-c", "echo kept; sleep 600")
     wait_for(lambda: text(row) == b"kept\n", what="the line")
     AllocationLogs().write(row.pk)
@@ -280,7 +284,7 @@ def test_a_kept_log_is_never_replaced_by_less(node: Node, monkeypatch: pytest.Mo
     assert text(row) == b"kept\n"
 
 
-def test_a_reader_that_comes_just_after_the_removal_gets_the_kept_log(
+def test_reader_arriving_just_after_removal_gets_the_stored_log(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = started(node, "service", "sh", "-c", "echo kept; sleep 600")
@@ -336,7 +340,7 @@ def test_the_execution_is_gone_before_the_deployment_has_ended(
     assert status_of(row) == states.COMPLETED
 
 
-def test_an_end_that_the_listing_shows_is_collected_without_looking_at_what_runs(
+def test_listed_exit_is_collected_without_inspecting_running_executions(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     runs, ended = started(node, "service", "sleep", "600"), started(node, "service", "sh", "-c", "sleep 0.3")

@@ -135,7 +135,7 @@ def test_only_the_prepared_attempt_starts_without_its_registry(
         docker_client.images.remove(name)
 
 
-def test_a_sandbox_needs_its_command(bench: Bench, data: tuple[Mount]) -> None:
+def test_prepare_refuses_a_sandbox_whose_command_is_missing(bench: Bench, data: tuple[Mount]) -> None:
     for request in (bench.request("sh"), bench.request("/data/own", mounts=data)):
         bench.executor.prepare(request)
     # The second one exists, but no sandbox sees it.
@@ -157,7 +157,7 @@ def test_a_sandbox_needs_its_command(bench: Bench, data: tuple[Mount]) -> None:
         ("-f qcow2 -u -b other -F raw disk 8M", "needs another file"),
     ],
 )
-def test_a_guest_needs_an_image_that_is_whole_and_fits(
+def test_prepare_refuses_a_vm_image_that_is_damaged_or_too_large(
     vm_rig: VmRig, tmp_path: Path, options: str, said: str
 ) -> None:
     subprocess.run(["qemu-img", "create", "-q", *options.split()], cwd=tmp_path, check=True)

@@ -33,7 +33,7 @@ def visits(namespace: Namespace, address: str, port: int) -> bool:
 
 
 @pytest.mark.parametrize("egress", [OPEN, GUEST, SEALED], ids=["control", "guest", "sealed"])
-def test_a_guest_reaches_the_internet_and_its_deployment_and_visitors_reach_it(
+def test_guest_reaches_only_the_internet_and_its_deployment_and_accepts_visitors(
     node: GuardedRig, egress: Egress
 ) -> None:
     machine = node.place.machine
@@ -56,7 +56,7 @@ def test_a_guest_reaches_the_internet_and_its_deployment_and_visitors_reach_it(
     assert visits(node.place.world.internet, machine.plan.address, 18001)
 
 
-def test_a_changed_egress_is_applied_to_running_containers_however_they_began(node: GuardedRig) -> None:
+def test_changed_egress_applies_to_all_running_containers(node: GuardedRig) -> None:
     everything, public = set(node.place.targets), node.place.machine.plan.address
     own = FirewallOpening(IPv4Network(public), 18001, "tcp")
     allowed = (
@@ -75,14 +75,14 @@ def test_a_changed_egress_is_applied_to_running_containers_however_they_began(no
         assert (node.reached(guest, more), node.reached(usual)) == (by_guest, by_own)
 
 
-def test_the_networks_that_an_ensemble_names_are_guarded(node: GuardedRig) -> None:
+def test_named_networks_of_an_ensemble_are_firewalled(node: GuardedRig) -> None:
     networks = [{"name": "front"}, {"name": "fixed", "subnet": "10.213.7.0/24"}]
     node.serve(GUEST, "mate", params={IN_NETWORKS: networks[1:]})
     app = node.serve(GUEST, params={IN_NETWORKS: networks})
     assert node.reached(app, {"mate": "mate", "gateway": f"10.213.7.1:{MOCK_PORT}"}) == {*FAR, "mate"}
 
 
-def test_a_guest_from_before_the_firewall_goes_on_and_is_named_until_its_next_start(node: GuardedRig) -> None:
+def test_guest_started_before_the_firewall_is_reported_as_uncovered_until_restarted(node: GuardedRig) -> None:
     older = node.serve(OPEN)
     (node.home / "work" / "firewall" / "deployments" / node.deployment).unlink()  # earlier releases have none
     wanted = {node.deployment: GUEST}.copy
@@ -93,7 +93,7 @@ def test_a_guest_from_before_the_firewall_goes_on_and_is_named_until_its_next_st
     assert node.firewall.reconcile(wanted) == FirewallFindings()
 
 
-def test_a_table_that_is_removed_under_running_guests_comes_back_without_the_site(node: GuardedRig) -> None:
+def test_removed_firewall_table_is_restored_without_the_site(node: GuardedRig) -> None:
     app = node.serve(GUEST)
     before = node.rules()
     for damage in ("delete", "flush"):
@@ -104,12 +104,12 @@ def test_a_table_that_is_removed_under_running_guests_comes_back_without_the_sit
     assert node.firewall.reconcile(dict) == FirewallFindings()
 
 
-def test_the_proof_holds_and_leaves_nothing(node: GuardedRig) -> None:
+def test_firewall_verification_passes_and_leaves_nothing(node: GuardedRig) -> None:
     assert node.firewall.verify() == FirewallVerification(True)
     assert (node.left(), node.rules()) == ([], "")
 
 
-def test_the_next_guest_gets_a_spare_network_without_a_load_and_nothing_stays_at_the_end(
+def test_next_guest_gets_a_spare_network_without_a_rule_reload_and_all_is_cleaned_up(
     node: GuardedRig,
 ) -> None:
     def handle() -> str:
@@ -129,7 +129,7 @@ def test_the_next_guest_gets_a_spare_network_without_a_load_and_nothing_stays_at
     assert (node.left(), node.rules(), node.docker.list_deployments(node.node)) == ([], "", [])
 
 
-def test_no_way_out_is_refused_in_a_network_that_has_one(node: GuardedRig) -> None:
+def test_egress_none_is_refused_in_a_network_with_outside_access(node: GuardedRig) -> None:
     allowances = frozenset({"host_namespaces"})
     with pytest.raises(ExecutorError, match="the machine's own network has one"):
         node.serve(SEALED, params={"network_mode": "host"}, allowances=allowances)

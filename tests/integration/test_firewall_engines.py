@@ -43,7 +43,7 @@ def cabled(engine: NewerEngine) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("name", ["docker_28", "podman"])
-def test_the_firewall_holds_on_newer_engines(name: str, tmp_path: Path) -> None:
+def test_firewall_verification_passes_on_newer_engines(name: str, tmp_path: Path) -> None:
     require("nft")
     targets = {key: f"{address}:{MOCK_PORT}" for key, address in TARGETS.items()} | {"mate": "mate"}
     allowed = replace(GUEST, openings=(FirewallOpening(IPv4Network(TARGETS["private"])),))

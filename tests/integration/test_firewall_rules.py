@@ -87,7 +87,7 @@ def firewall_becomes(site: BedSite, **wanted: Any) -> None:
     wait_for(lambda: wanted.items() <= site.ask(STATUS).items(), timeout_s=120, what=str(wanted))
 
 
-def test_a_guest_from_before_the_upgrade_goes_on_and_is_named_until_it_starts_again(tmp_path: Path) -> None:
+def test_guest_from_before_the_upgrade_is_reported_as_uncovered_until_restarted(tmp_path: Path) -> None:
     with two_sites("--release", f"{source_of(V0_2)}:1") as older:
         guest, host = older.sites
         key = deploy(guest, written(tmp_path, on(("web", host))))["id"]
@@ -116,9 +116,7 @@ def test_a_guest_reaches_its_own_published_ports_and_not_those_of_others(bed: Be
     shut(host, other["id"])
 
 
-def test_the_variables_of_a_port_that_stays_closed_lead_through_the_private_network(
-    bed: Bed, tmp_path: Path
-) -> None:
+def test_variables_of_a_closed_port_point_to_the_private_network(bed: Bed, tmp_path: Path) -> None:
     guest, host = bed.sites
     ensemble = on(("web", host), ("db", guest))
     ensemble["nodes"]["at-db"]["ports"][0]["public"] = 8099
@@ -127,7 +125,7 @@ def test_the_variables_of_a_port_that_stays_closed_lead_through_the_private_netw
     shut(guest, key)
 
 
-def test_an_update_of_an_own_deployment_closes_the_way_out_and_opens_it(bed: Bed, tmp_path: Path) -> None:
+def test_update_of_an_own_deployment_closes_and_reopens_egress(bed: Bed, tmp_path: Path) -> None:
     host, named = bed.sites[1], {"name": "closing"}
     key = deploy(host, written(tmp_path, on(("web", host), metadata=named)))["id"]
     assert reaches(host, key, INTERNET)
@@ -138,7 +136,7 @@ def test_an_update_of_an_own_deployment_closes_the_way_out_and_opens_it(bed: Bed
     shut(host, key)
 
 
-def test_a_node_whose_proof_fails_declines_guests_until_its_owner_accepts_that(
+def test_node_with_failed_verification_declines_guests_until_its_owner_accepts_the_risk(
     bed: Bed, tmp_path: Path
 ) -> None:
     guest, host = bed.sites

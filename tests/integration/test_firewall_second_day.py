@@ -96,7 +96,7 @@ def another_firewall(node: GuardedRig, rule: str) -> Iterator[None]:
 
 
 @BOTH
-def test_the_first_act_of_a_build_a_hook_a_script_and_a_command_is_guarded(
+def test_builds_hooks_scripts_and_commands_are_firewalled_from_the_first_packet(
     node: GuardedRig, egress: Egress, tmp_path: Path
 ) -> None:
     def dial(who: str) -> list[str]:
@@ -118,7 +118,7 @@ def test_the_first_act_of_a_build_a_hook_a_script_and_a_command_is_guarded(
 
 
 @BOTH
-def test_a_virtual_machine_is_guarded(node: GuardedRig, egress: Egress, guest_files: Path) -> None:
+def test_virtual_machine_is_firewalled(node: GuardedRig, egress: Egress, guest_files: Path) -> None:
     rig = VmRig(node.home, guest_files)
     rig.node, rig.vm = node.node, VmExecutor(node.node, node.home, engine=node.engine)
     name = rig.vm.start(replace(rig.machine(), egress=egress)).execution_id
@@ -170,7 +170,7 @@ def test_no_packet_passes_while_the_table_is_replaced(node: GuardedRig) -> None:
     assert node.reached(app) == {*FAR, "private"}
 
 
-def test_a_changed_local_network_with_public_addresses_is_closed_at_the_next_look(node: GuardedRig) -> None:
+def test_changed_local_network_with_public_addresses_is_blocked_at_the_next_check(node: GuardedRig) -> None:
     machine, app = node.place.machine, node.serve(GUEST)
     machine.lan.run("ip", "address", "add", "192.0.2.1/24", "dev", "lan")
     machine.inside.run("ip", "address", "add", "192.0.2.2/24", "dev", "lan")
@@ -191,7 +191,9 @@ def test_two_nodes_on_one_engine_keep_their_own_rules(node: GuardedRig) -> None:
     assert (second.rules(), node.reached(own)) == ("", FAR)
 
 
-def test_the_rules_for_older_kernels_hold_too(node: GuardedRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fallback_rules_for_older_kernels_block_the_same_targets(
+    node: GuardedRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     genuine = rules.render_firewall_ruleset
     monkeypatch.setattr(
         rules,
@@ -219,7 +221,7 @@ def test_kernel_without_inet_fib_gets_a_table_for_each_ip_version(
     assert node.reached(app) == FAR
 
 
-def test_the_proof_tells_a_firewall_from_silence_and_from_a_leak(
+def test_verification_distinguishes_a_working_firewall_from_no_traffic_and_from_a_leak(
     node: GuardedRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with another_firewall(node, 'iifname != "lo" ct state new drop'):
@@ -231,7 +233,7 @@ def test_the_proof_tells_a_firewall_from_silence_and_from_a_leak(
 
 
 @pytest.mark.django_db
-def test_the_owner_hears_of_a_removed_table_and_guests_stop_only_if_it_cannot_be_loaded(
+def test_removed_table_notifies_the_owner_and_stops_guests_only_if_reloading_fails(
     node: GuardedRig, settings: LazySettings
 ) -> None:
     settings.FIREWALL = True

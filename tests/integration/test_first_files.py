@@ -20,7 +20,7 @@ from workers.storage.files.store import BundleStore
 from workers.storage.volume.folders import prepare_volume_mounts
 
 
-def test_a_volume_that_was_filled_in_part_is_filled_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partly_filled_volume_is_filled_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     chunks = itertools.count()
 
     def volume() -> tuple[Mount, ...]:
@@ -43,7 +43,7 @@ def test_a_volume_that_was_filled_in_part_is_filled_again(rig: Rig, monkeypatch:
 
 
 @pytest.mark.parametrize("kind", ["named", "subpath", "unnamed"])
-def test_upload_fills_a_volume_below_it_only_while_that_is_new(rig: Rig, tmp_path: Path, kind: str) -> None:
+def test_upload_fills_a_nested_volume_only_while_it_is_new(rig: Rig, tmp_path: Path, kind: str) -> None:
     (tmp_path / "project" / "out").mkdir(parents=True)
     for name in ("out/checkpoint", "output"):
         (tmp_path / "project" / name).write_text("2\n")

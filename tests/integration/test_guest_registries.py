@@ -53,22 +53,20 @@ def refusal(rig: Rig, image: str, *, guest: bool = True) -> ExecutorError:
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "LOCALHOST", "127.1", "2130706433", "0.0.0.0"])
 @pytest.mark.parametrize("name", ["tool:1", f"tool@sha256:{'0' * 64}"])
-def test_a_guests_image_name_reaches_no_port_of_the_machine(
-    rig: Rig, door: Door, host: str, name: str
-) -> None:
+def test_image_name_of_a_guest_cannot_reach_a_local_port(rig: Rig, door: Door, host: str, name: str) -> None:
     error = refusal(rig, f"{host}:{door.port}/{name}")
     assert (error.cause, door.knocks) == (Cause.CONFINEMENT, 0)
     assert f"DMS_GUEST_REGISTRIES={host.lower()}:{door.port}" in error.detail
 
 
-def test_a_guests_dockerfile_reaches_no_port_of_the_machine(rig: Rig, build: Build, door: Door) -> None:
+def test_dockerfile_of_a_guest_cannot_reach_a_local_port(rig: Rig, build: Build, door: Door) -> None:
     request = build(f"FROM 127.0.0.1:{door.port}/tool:1\n", "true", of_other_site=True)
     with pytest.raises(ExecutorError, match="only from public addresses"):
         rig.docker.start(request)
     assert door.knocks == 0
 
 
-def test_the_sites_own_people_reach_a_private_registry(rig: Rig, door: Door) -> None:
+def test_local_users_can_reach_a_private_registry(rig: Rig, door: Door) -> None:
     assert refusal(rig, f"127.0.0.1:{door.port}/tool:1", guest=False).cause is not Cause.CONFINEMENT
     assert door.knocks > 0
 

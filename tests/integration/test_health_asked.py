@@ -52,7 +52,7 @@ def web(rig: Rig) -> str:
     return name
 
 
-def test_http_answers(rig: Rig, web: str) -> None:
+def test_http_check_judges_status_and_body(rig: Rig, web: str) -> None:
     found = asked_of(rig, web, type="http", endpoint="/health", port=8080)
     assert found.good is True
     assert found.text.startswith("GET /health -> 200 after ")
@@ -79,7 +79,7 @@ def test_http_answers(rig: Rig, web: str) -> None:
 
 
 @pytest.mark.parametrize("pid_is_ours", [True, False], ids=["from outside", "from inside"])
-def test_a_service_that_listens_only_on_its_loopback_is_told_so(
+def test_check_reports_a_service_that_listens_only_on_loopback(
     rig: Rig, pid_is_ours: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     name = rig.start("httpd", "-f", "-p", "127.0.0.1:8080", "-h", "/etc")
@@ -93,7 +93,7 @@ def test_a_service_that_listens_only_on_its_loopback_is_told_so(
     assert "listens only" not in asked_of(rig, name, type="tcp", port=8081).text
 
 
-def test_command_answers(rig: Rig, web: str) -> None:
+def test_command_check_judges_exit_code_and_output(rig: Rig, web: str) -> None:
     words = ("sh", "-c", "wget -q -O - http://127.0.0.1:8080/health; echo aside >&2")
     found = asked_of(rig, web, type="command", exec=words, response=ExpectedResponse(value="is well"))
     assert (found.good, found.text.split(" after ")[0]) == (True, "exit code 0")
@@ -109,7 +109,7 @@ def test_command_answers(rig: Rig, web: str) -> None:
     assert asked_of(rig, web, type="command", exec=("no-such-program",)).good is False
 
 
-def test_tcp_answers(rig: Rig) -> None:
+def test_tcp_check_judges_connection_and_response(rig: Rig) -> None:
     name = tricky(rig, "echo 220 hello")
     assert asked_of(rig, name, type="tcp", port=8080, response=ExpectedResponse(value="220 ")).good is True
     found = asked_of(rig, name, type="tcp", port=8080, response=ExpectedResponse(value="250 "))
@@ -117,7 +117,7 @@ def test_tcp_answers(rig: Rig) -> None:
     assert asked_of(rig, name, type="tcp", port=9).good is False
 
 
-def test_a_command_that_hangs_is_ended_with_what_it_started(rig: Rig, web: str) -> None:
+def test_hanging_check_command_is_killed_with_its_children(rig: Rig, web: str) -> None:
     line = ("sh", "-c", "sleep 4321 & sleep 4322")
     found = asked_of(rig, web, timeout_s=1.0, type="command", exec=line)
     assert found.good is False
@@ -130,7 +130,7 @@ def test_a_command_that_hangs_is_ended_with_what_it_started(rig: Rig, web: str) 
     assert rig.running(web)
 
 
-def test_output_without_end_is_bounded(rig: Rig, web: str) -> None:
+def test_endless_command_output_is_bounded(rig: Rig, web: str) -> None:
     def cut_off() -> int:
         with pytest.raises(CommandTimeoutError) as caught:
             rig.docker.run_inside(web, ["yes"], timeout_s=1.0, max_bytes=1000)
@@ -154,7 +154,7 @@ def test_commands_have_no_more_rights_than_the_workload(rig: Rig) -> None:
     assert mine.splitlines()[1:] == theirs.splitlines()
 
 
-def test_a_redirect_elsewhere_is_an_answer_and_not_followed(rig: Rig) -> None:
+def test_redirect_to_another_host_is_not_followed(rig: Rig) -> None:
     with closing(socket.create_server(("0.0.0.0", 0))) as elsewhere:
         elsewhere.setblocking(False)
         port = elsewhere.getsockname()[1]
@@ -181,7 +181,7 @@ def test_a_redirect_elsewhere_is_an_answer_and_not_followed(rig: Rig) -> None:
     ],
     ids=["body", "chunks", "headers", "continues", "no-http"],
 )
-def test_an_answer_without_end_is_bounded(rig: Rig, answer: str) -> None:
+def test_endless_http_response_is_bounded(rig: Rig, answer: str) -> None:
     name = tricky(rig, answer)
     found = asked_of(rig, name, type="http", endpoint="/", port=8080, response=ExpectedResponse(value="ok"))
     assert found.good is False
@@ -197,7 +197,7 @@ def test_an_answer_without_end_is_bounded(rig: Rig, answer: str) -> None:
     ],
     ids=["silence", "dripping-head", "dripping-body"],
 )
-def test_a_slow_answer_ends_with_the_time_out(rig: Rig, answer: str) -> None:
+def test_slow_response_times_out(rig: Rig, answer: str) -> None:
     name = tricky(rig, answer)
     began = time.monotonic()
     found = asked_of(
@@ -208,7 +208,7 @@ def test_a_slow_answer_ends_with_the_time_out(rig: Rig, answer: str) -> None:
     assert time.monotonic() - began < LIMIT_S
 
 
-def test_nothing_but_the_allocation_itself_is_asked(rig: Rig, web: str) -> None:
+def test_checks_connect_only_to_the_allocation_itself(rig: Rig, web: str) -> None:
     host = "http://10.1.2.3:8080/health"
     found = asked_of(rig, web, type="http", endpoint=host)
     assert (found.good, "not the allocation itself" in found.text) == (False, True)
@@ -223,7 +223,7 @@ def test_nothing_but_the_allocation_itself_is_asked(rig: Rig, web: str) -> None:
         require_local_bridge(gateway)
 
 
-def test_what_has_ended_is_not_called_ill(rig: Rig, web: str) -> None:
+def test_ended_container_gives_no_health_verdict(rig: Rig, web: str) -> None:
     rig.docker.kill(web, Cause.UNHEALTHY, "3 failures in a row")
     ended = rig.ended(web)
     assert (ended.cause, ended.detail) == (Cause.UNHEALTHY, "3 failures in a row")
@@ -237,7 +237,7 @@ def bench() -> Iterator[Bench]:
         yield made
 
 
-def test_commands_inside_a_sandbox(bench: Bench) -> None:
+def test_command_checks_work_inside_a_sandbox(bench: Bench) -> None:
     run = bench.start("sh", "-c", "echo fine > state; exec sleep 600").execution_id
     wait_for(
         lambda: bench.executor.run_inside(run, ["cat", "state"], timeout_s=LIMIT_S, max_bytes=99)[0] == 0,
@@ -275,7 +275,7 @@ def test_commands_inside_a_sandbox(bench: Bench) -> None:
     assert answer("true").good is None
 
 
-def test_many_commands_at_once(bench: Bench) -> None:
+def test_concurrent_commands_each_return_their_exit_code(bench: Bench) -> None:
     run = bench.start("sleep", "600").execution_id
     codes: list[int] = []
 

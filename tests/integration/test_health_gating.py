@@ -25,7 +25,7 @@ def http(**more: Any) -> dict[str, Any]:
     return {"type": "http", "endpoint": "/health", "port": 8080, "interval": "1s"} | more
 
 
-def test_what_depends_on_it_waits_until_it_is_healthy(site: Site) -> None:
+def test_dependent_starts_only_when_its_dependency_is_healthy(site: Site) -> None:
     deployment = site.deploy(
         {
             "db": container(
@@ -57,7 +57,7 @@ def test_what_depends_on_it_waits_until_it_is_healthy(site: Site) -> None:
     assert app.started_at is not None and app.started_at > healthy.at
 
 
-def test_what_hangs_is_ended_as_unhealthy_and_said_so(site: Site) -> None:
+def test_hanging_service_is_ended_as_unhealthy_with_the_reason(site: Site) -> None:
     check = {
         "type": "command",
         "exec": ["sleep", "600"],
@@ -77,7 +77,7 @@ def test_what_hangs_is_ended_as_unhealthy_and_said_so(site: Site) -> None:
     assert site.docker.inspect(web.execution_id).state == ExecutionState.GONE
 
 
-def test_a_service_that_turns_ill_after_it_was_healthy(site: Site) -> None:
+def test_service_that_fails_checks_after_being_healthy_is_ended(site: Site) -> None:
     check = {"type": "tcp", "port": 8080, "interval": "500ms", "retries": 2, "start_period": "30s"}
     line = "httpd -f -p 8080 -h /tmp & echo $! > /tmp/pid; exec sleep 600"
     deployment = site.deploy({"web": container("sh", "-c", line, healthcheck=check)})
@@ -91,7 +91,7 @@ def test_a_service_that_turns_ill_after_it_was_healthy(site: Site) -> None:
     assert "tcp 8080 -> Connection refused" in web.detail
 
 
-def test_a_deadline_names_who_is_not_healthy_and_its_last_answer(site: Site) -> None:
+def test_missed_deadline_names_the_unhealthy_service_and_its_last_check(site: Site) -> None:
     deployment = site.deploy(
         {
             "db": container("sh", "-c", SERVE, healthcheck=http(start_period="10m")),
@@ -106,7 +106,7 @@ def test_a_deadline_names_who_is_not_healthy_and_its_last_answer(site: Site) -> 
     assert deployment.reasons[0]["check"] == "health"
 
 
-def test_tasks_and_sandboxes_are_gated_too(site: Site) -> None:
+def test_health_gating_applies_to_tasks_and_sandboxes(site: Site) -> None:
     check = {"type": "command", "exec": ["cat", "done"], "interval": "500ms", "start_period": "10m"}
     deployment = site.deploy(
         {
@@ -125,9 +125,7 @@ def test_tasks_and_sandboxes_are_gated_too(site: Site) -> None:
         site.executors["process"].remove(execution.execution_id)
 
 
-def test_the_check_of_the_image_counts_without_one_in_the_ensemble(
-    site: Site, docker_client: DockerClient
-) -> None:
+def test_image_healthcheck_is_used_if_the_ensemble_has_none(site: Site, docker_client: DockerClient) -> None:
     repository = f"dms-test/{uuid.uuid4().hex}"
     base = docker_client.containers.create(REFERENCE)
     check = "HEALTHCHECK --interval=500ms --retries=2 CMD cat /tmp/well"

@@ -85,7 +85,7 @@ def stays(row: Allocation) -> bool:
 
 
 @pytest.mark.usefixtures("tight")
-def test_results_over_the_limit_can_be_copied_until_their_time_is_over(node: Node, executor: str) -> None:
+def test_oversized_results_can_be_copied_until_they_expire(node: Node, executor: str) -> None:
     row = finished(node, executor)
     assert row.deployment.status == states.COMPLETED and load_recorded_results(row).retained_paths == [
         "/work/out"
@@ -124,7 +124,7 @@ def test_a_full_disk_loses_no_results_until_the_deployment_is_deleted(
 
 @pytest.mark.usefixtures("tight")
 @pytest.mark.parametrize("executor", ["process"], indirect=True)
-def test_an_owner_beyond_the_limit_keeps_only_their_newest(
+def test_owner_over_the_limit_keeps_only_the_newest_held_results(
     node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1 << 20)

@@ -180,9 +180,7 @@ def three(internet: Internet, folder: Path, stack: ExitStack, masquerade: str = 
     return hosts
 
 
-def test_two_behind_nats_reach_each_other_and_need_their_relay_no_more(
-    internet: Internet, tmp_path: Path
-) -> None:
+def test_hosts_behind_nats_connect_directly_after_hole_punching(internet: Internet, tmp_path: Path) -> None:
     with ExitStack() as stack:
         relay, here, there = three(internet, tmp_path, stack)
         wait_for(lambda: here.reaches(there), what="a way through the relay")
@@ -197,9 +195,7 @@ def test_two_behind_nats_reach_each_other_and_need_their_relay_no_more(
         )
 
 
-def test_where_a_router_gives_each_connection_another_port_the_relay_stays(
-    internet: Internet, tmp_path: Path
-) -> None:
+def test_symmetric_nat_keeps_using_the_relay(internet: Internet, tmp_path: Path) -> None:
     with ExitStack() as stack:
         relay, here, there = three(internet, tmp_path, stack, "--random-fully")
         wait_for(lambda: here.reaches(there), what="a way through the relay")

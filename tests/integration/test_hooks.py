@@ -112,7 +112,7 @@ def die_in_hook(site: Site, app: Allocation) -> None:
 
 
 @pytest.mark.parametrize("kind", ["pre_start", "post_start"])
-def test_the_next_worker_takes_up_a_hook_and_repeats_none(site: Site, kind: str) -> None:
+def test_next_worker_resumes_a_hook_and_repeats_none(site: Site, kind: str) -> None:
     scripts = ["echo 1 >> /v/n", "echo 2 >> /v/n; echo begun; sleep 2; echo 3 >> /v/n", "echo $(cat /v/n)"]
     deployment = deployed(site, "sleep 600", **{kind: scripts})
     die_in_hook(site, row(deployment, "app"))

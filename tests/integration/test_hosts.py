@@ -196,7 +196,7 @@ def site(tmp_path_factory):
         yield cluster
 
 
-def test_hosts_fall_silent_and_are_killed_while_a_client_deploys(site):
+def test_deployments_survive_hosts_hanging_and_being_killed(site):
     kept = {host.name: site.service(peer=peer_id(host)) for host in site.hosts}
     here = {"exclude_peers": [peer_id(site.bed.sites[1])]}
     mover = site.ask(
@@ -303,7 +303,7 @@ def test_a_leader_that_is_cut_off_stops_and_its_work_moves_without_running_twice
     site.ask(f"{DEPLOYMENT}/shutdown", ID=mover)
 
 
-def test_a_leader_that_wakes_after_a_minute_changes_nothing(site):
+def test_former_leader_that_resumes_after_a_minute_changes_nothing(site):
     former, key = site.leader(), site.service()
     # Its supervisor wakes last, so that only the database can stop its processes.
     *frozen, supervisor = sorted(

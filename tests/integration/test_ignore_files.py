@@ -91,7 +91,7 @@ def pattern(chance: random.Random) -> str:
     )
 
 
-def test_the_same_files_stay_behind_as_with_docker(engine: str, tmp_path: Path) -> None:
+def test_ignore_file_excludes_the_same_files_as_docker(engine: str, tmp_path: Path) -> None:
     for folder, name in product(["", *FOLDERS], NAMES):
         (tmp_path / folder).mkdir(exist_ok=True)
         (tmp_path / folder / name).touch()

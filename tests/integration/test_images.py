@@ -76,7 +76,7 @@ def there(client: DockerClient, row: Image) -> bool:
     return True
 
 
-def test_what_the_site_has_pulled_counts_and_goes_when_nothing_uses_it(
+def test_pulled_images_count_as_disk_usage_and_are_deleted_when_unused(
     node: Node, pulled: Callable[[str], Image], docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = pulled("unused")
@@ -94,7 +94,7 @@ def test_what_the_site_has_pulled_counts_and_goes_when_nothing_uses_it(
     assert "deleted the image" in NodeEvent.objects.get(node=node, kind="image").text
 
 
-def test_room_comes_from_the_least_recently_used_image_that_nothing_uses(
+def test_space_is_freed_by_deleting_the_least_recently_used_idle_image(
     node: Node, pulled: Callable[[str], Image], docker_client: DockerClient
 ) -> None:
     used, old, new = (pulled(name) for name in ("used", "old", "new"))
@@ -117,7 +117,7 @@ def test_room_comes_from_the_least_recently_used_image_that_nothing_uses(
     assert not there(docker_client, used)
 
 
-def test_what_people_pull_or_name_by_hand_stays(
+def test_manually_pulled_or_tagged_images_are_never_deleted(
     node: Node,
     pulled: Callable[[str], Image],
     store: Registry,
@@ -144,7 +144,7 @@ def test_what_people_pull_or_name_by_hand_stays(
     assert ledger(node).images.disk_bytes == 0
 
 
-def test_an_image_that_does_not_fit_is_refused_with_what_holds_the_disk(
+def test_image_that_does_not_fit_is_refused_with_a_disk_usage_breakdown(
     node: Node, store: Registry, docker_client: DockerClient
 ) -> None:
     reference = f"{store.host}/large:1"

@@ -60,7 +60,7 @@ def running(pid: int) -> bool:
 
 
 @pytest.mark.timeout(400)
-def test_browser_libraries(tmp_path: Path) -> None:
+def test_start_killed_while_installing_browser_libraries_does_not_block_the_next(tmp_path: Path) -> None:
     checkout = tmp_path / "checkout"
     tracked = subprocess.run(["git", "ls-files"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
     for name in filter(lambda name: (ROOT / name).is_file(), tracked.splitlines()):
@@ -75,7 +75,7 @@ def test_browser_libraries(tmp_path: Path) -> None:
     assert (checkout / "staticfiles" / "staticfiles.json").exists()
 
 
-def test_python_packages(tmp_path: Path) -> None:
+def test_start_killed_while_installing_python_packages_does_not_block_the_next(tmp_path: Path) -> None:
     lock = (ROOT / "requirements.txt").read_text()
     one = re.search(rf"^{PACKAGE}==.*?(?=^\S)", lock, re.MULTILINE | re.DOTALL)
     assert one

@@ -104,7 +104,7 @@ def test_a_start_that_was_broken_off_is_finished_by_the_next_worker(rig: Rig) ->
     assert ran(rig, second) == "start 2, 3 lines\n"  # a second start adopts it
 
 
-def test_other_limits_do_not_cost_the_files(rig: Rig, docker_client: DockerClient) -> None:
+def test_changed_limits_keep_the_files(rig: Rig, docker_client: DockerClient) -> None:
     ran(rig, attempt(rig, 1))
     second = attempt(rig, 2, ram_limit_bytes=96 << 20)
     assert ran(rig, second) == "start 2, 3 lines\n"
@@ -112,7 +112,7 @@ def test_other_limits_do_not_cost_the_files(rig: Rig, docker_client: DockerClien
     assert found.attrs["HostConfig"]["Memory"] == 96 << 20
 
 
-def test_a_network_that_was_pruned_does_not_cost_the_files(rig: Rig, docker_client: DockerClient) -> None:
+def test_pruned_network_does_not_lose_the_files(rig: Rig, docker_client: DockerClient) -> None:
     ran(rig, attempt(rig, 1))
     (network,) = docker_client.networks.list(filters={"label": f"dms.node={rig.node}"})
     network.remove()
@@ -239,7 +239,7 @@ def test_the_last_service_starts_again_with_its_files_after_a_crash(
 
 
 @pytest.mark.django_db(transaction=True)
-def test_the_container_of_a_crashed_service_goes_when_its_time_is_over(site: Site) -> None:
+def test_kept_container_of_a_crashed_service_is_removed_when_it_expires(site: Site) -> None:
     crashed(site, world.make_owner())
     (left,) = site.docker.list_executions(site.node.identity.did)
     Deployment.objects.update(completed_at=timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s))
@@ -280,7 +280,7 @@ def test_a_stopped_deployment_keeps_its_files_but_no_network(site: Site) -> None
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_comparison_mends_the_count_of_kept_containers(site: Site) -> None:
+def test_reconciliation_corrects_the_records_of_kept_containers(site: Site) -> None:
     deployment = stopped(site)
     KeptContainer.objects.all().delete()
     run.compare(site.node)
@@ -305,7 +305,7 @@ def test_a_container_that_ran_on_while_its_node_was_lost_is_stopped_and_kept(sit
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("then", ["deleted", "offboarded"])
-def test_the_node_is_told_at_once_to_remove_a_kept_container(
+def test_node_is_woken_at_once_to_remove_a_kept_container(
     site: Site, then: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     deployment = stopped(site)

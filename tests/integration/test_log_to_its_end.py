@@ -71,7 +71,7 @@ def ended(row: Allocation) -> bool:
 
 @pytest.mark.parametrize("kind", ["task", "service"])
 @pytest.mark.parametrize("tail", [None, 50_000])
-def test_a_reader_that_pauses_over_the_end_gets_the_rest(
+def test_reader_paused_past_the_end_of_a_task_gets_the_rest_of_the_log(
     node: Node, executor: str, kind: str, tail: int | None
 ) -> None:
     row = started(node, executor, kind, f"seq {LINES // 2}; {GO}; seq {LINES // 2 + 1} {LINES}")
@@ -96,7 +96,7 @@ def text(row: Allocation, **how: Any) -> bytes:
 
 
 @pytest.mark.parametrize("kind", ["task", "service"])
-def test_another_site_reads_on_over_the_end(node: Node, executor: str, kind: str) -> None:
+def test_remote_reader_continues_past_the_end_of_a_task(node: Node, executor: str, kind: str) -> None:
     row = started(node, executor, kind, f"seq 20000; {GO}; seq 20001 25000")
     wait_for(lambda: text(row, tail=1) == b"20000\n", timeout_s=60, what="its first part")
     source, query = AllocationLogs(), LogQuery(follow=True, stream="stdout", tail=5_000)
@@ -113,7 +113,7 @@ def test_another_site_reads_on_over_the_end(node: Node, executor: str, kind: str
 
 
 @pytest.mark.parametrize("executor", ["docker"], indirect=True)
-def test_only_a_live_view_of_a_service_skips_and_says_so(
+def test_only_a_live_service_log_skips_ahead_with_a_notice(
     node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     numbers = replace(NUMBERS, log_follow_bytes_per_s=65_536, log_behind_max_s=1.0)
@@ -129,7 +129,7 @@ def test_only_a_live_view_of_a_service_skips_and_says_so(
     assert b"skipped" not in found
 
 
-def test_what_starts_again_and_again_shows_the_last_words(node: Node) -> None:
+def test_crash_looping_service_shows_the_last_nonempty_log(node: Node) -> None:
     require("cgroup")
     row = started(node, "process", "service", "sleep 600")
     storage.store_log_pieces(row, 2, iter([[(1, 2, b"no such database\n")]]))

@@ -185,7 +185,7 @@ def test_a_running_deployment_spreads_and_shrinks_without_new_containers(nodes: 
     assert right.page(db, INTERNET_NAME) == "internet"
 
 
-def test_a_router_stays_without_peers_for_a_container_that_has_no_other_name_server(
+def test_router_stays_without_peers_while_a_container_needs_it_for_dns(
     nodes: tuple[Node, Node], tmp_path: Path
 ) -> None:
     left, right = nodes
@@ -202,7 +202,9 @@ def test_a_router_stays_without_peers_for_a_container_that_has_no_other_name_ser
     assert left.containers() == [] == left.docker.list_joined_deployments()
 
 
-def test_a_subnet_that_the_machine_needs_or_has_not_set_aside_is_taken(nodes: tuple[Node, Node]) -> None:
+def test_subnet_used_by_the_machine_or_outside_its_pool_is_reported_as_taken(
+    nodes: tuple[Node, Node],
+) -> None:
     left, _ = nodes
     routed, foreign = IPv4Network("10.218.0.0/22"), IPv4Network("10.99.0.0/22")
     left.machine.inside.run("ip", "route", "add", "10.218.1.0/24", "via", left.machine.router)
@@ -231,7 +233,7 @@ def tiers(nodes):
     return proxy, app, db
 
 
-def test_named_networks_keep_their_meaning_over_two_machines(nodes, tiers):
+def test_named_networks_stay_isolated_across_two_machines(nodes, tiers):
     left, right = nodes
     proxy, app, db = tiers
     assert [left.page(app, host) for host in ("db", "proxy")] == ["db", "proxy"]
@@ -316,7 +318,7 @@ def test_a_restarted_container_and_a_killed_router_get_their_names_back(nodes: t
     wait_for(mended, "the names", 60)
 
 
-def test_the_detour_of_lookups_does_not_open_the_loopback_to_neighbours(nodes: tuple[Node, Node]) -> None:
+def test_dns_redirect_does_not_expose_loopback_to_neighbours(nodes: tuple[Node, Node]) -> None:
     left, _ = nodes
     web = left.serve("web")
     left.join(planned(nodes, {"": left.join(NetworkPlan(generation=1)).holdings[0].segment.subnet}))
@@ -355,7 +357,9 @@ def test_a_kept_container_does_not_wait_for_the_router_of_its_last_run(nodes: tu
     assert right.page(again, INTERNET_NAME) == "internet"
 
 
-def test_only_nodes_on_one_engine_have_the_same_digest(nodes: tuple[Node, Node], tmp_path: Path) -> None:
+def test_only_nodes_on_the_same_engine_have_the_same_engine_digest(
+    nodes: tuple[Node, Node], tmp_path: Path
+) -> None:
     left, right, twin = (
         one.docker.check_availability().router for one in (*nodes, Node(nodes[0].machine, tmp_path))
     )

@@ -182,7 +182,9 @@ def harm_to(bed: Bed, who: str) -> Callable[[], object]:
 
 
 @pytest.mark.parametrize(("who", "phase"), CASES)
-def test_whoever_dies_in_whatever_phase_of_a_move(journal: Journal, who: str, phase: str) -> None:
+def test_move_loses_no_data_whichever_party_is_killed_in_any_phase(
+    journal: Journal, who: str, phase: str
+) -> None:
     home, first, second = journal.bed.sites
     harm = harm_to(journal.bed, who)
     journal.bed.cli("slow", "site1-site3", "100")

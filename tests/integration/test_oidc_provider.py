@@ -42,7 +42,7 @@ def through(client: Client, sub: str) -> Any:
     return client.get(f"{back.path}?{back.query}")
 
 
-def test_a_real_provider_vouches_for_who_is_connected_and_for_nobody_else(provider: RunningProvider) -> None:
+def test_real_oidc_provider_logs_in_only_connected_accounts(provider: RunningProvider) -> None:
     make_node()
     bob = create_user("bob")
     SocialAccount.objects.create(user=bob, provider="oidc", uid="bob at acme")

@@ -67,7 +67,7 @@ def dump(url, tmp_path, monkeypatch):
     return dumped
 
 
-def test_a_dump_has_the_options_of_the_connection(dump):
+def test_dump_uses_the_connection_options(dump):
     assert dump(host="127.0.0.1").startswith(b"PGDMP")
     with pytest.raises(Refusal, match="SSL was required"):
         dump(host="127.0.0.1", sslmode="require")

@@ -219,7 +219,7 @@ def test_a_start_uses_the_prepared_build_and_its_log_goes_on(
     assert not list(docker_client.events(since=f"{since:f}", until=f"{time.time():f}", filters=mine))
 
 
-def test_a_build_that_never_starts_leaves_only_its_log(
+def test_prepared_build_that_never_starts_leaves_only_its_log(
     site: Site, uploaded: Callable[[str, str], str]
 ) -> None:
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo built $((6 * 7))\n")
@@ -307,7 +307,7 @@ def test_a_stop_ends_a_build(site: Site, uploaded: Callable[[str, str], str]) ->
     assert "begun 42\n" in log(ended)
 
 
-def test_what_runs_on_the_same_volume_is_not_disturbed(
+def test_preparation_does_not_disturb_an_instance_on_the_same_volume(
     site: Site, uploaded: Callable[[str, str], str]
 ) -> None:
     def version(text: str, *names: str) -> Tree:

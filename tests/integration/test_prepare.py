@@ -45,7 +45,7 @@ def end(process: subprocess.Popen[str]) -> dict[str, Any]:
     return document
 
 
-def test_two_at_once_make_one_site_and_a_later_start_finds_it(tmp_path):
+def test_concurrent_prepares_create_one_site_that_a_later_start_finds(tmp_path):
     both = [end(process) for process in [begin(tmp_path), begin(tmp_path)]]
     assert sorted(made["first"] for made in both) == [False, True]
     assert len([made for made in both if made["password"]]) == 1
@@ -57,7 +57,7 @@ def test_two_at_once_make_one_site_and_a_later_start_finds_it(tmp_path):
         assert (tmp_path / name).stat().st_mode & 0o777 == 0o600, name
 
 
-def test_a_lost_key_is_a_clear_sentence(tmp_path):
+def test_missing_site_key_fails_with_a_clear_message(tmp_path):
     end(begin(tmp_path))
     (tmp_path / "key" / "dms.json").unlink()
     process = begin(tmp_path)
@@ -67,7 +67,7 @@ def test_a_lost_key_is_a_clear_sentence(tmp_path):
 
 
 @pytest.mark.parametrize("gone", ["db/nonces.sqlite3", "db/migrated.json"])
-def test_what_is_missing_is_made_again(tmp_path, gone):
+def test_missing_home_files_are_recreated(tmp_path, gone):
     first = end(begin(tmp_path))
     for path in tmp_path.glob(f"{gone}*"):
         path.unlink()

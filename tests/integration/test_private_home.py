@@ -30,7 +30,7 @@ def open_to_others(site: Site) -> set[str]:
 
 
 @pytest.mark.timeout(400)
-def test_a_site_is_its_users_alone_and_its_workloads_reach_their_volumes() -> None:
+def test_site_files_are_private_and_workloads_can_still_use_their_volumes() -> None:
     for name in ("assets", "bwrap"):
         require(name)
     before = os.umask(0)

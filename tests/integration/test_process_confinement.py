@@ -49,12 +49,12 @@ def test_foreign_processes_are_invisible(bench: Bench) -> None:
         "/var/lib",
     ],
 )
-def test_host_files_are_not_there(bench: Bench, path: str) -> None:
+def test_host_files_are_not_visible(bench: Bench, path: str) -> None:
     ended, _ = bench.finish("ls", path)
     assert (ended.cause, ended.exit_code) == (Cause.EXIT_CODE, 2)
 
 
-def test_the_home_and_other_sandboxes_are_not_there(bench: Bench) -> None:
+def test_site_home_and_other_sandboxes_are_not_visible(bench: Bench) -> None:
     secret = bench.home / "secret"
     secret.write_text("x")
     secret.chmod(0o644)
@@ -64,7 +64,7 @@ def test_the_home_and_other_sandboxes_are_not_there(bench: Bench) -> None:
     assert "secret" not in log
 
 
-def test_nothing_of_the_system_can_be_written(bench: Bench) -> None:
+def test_system_folders_are_read_only(bench: Bench) -> None:
     script = "for place in / /usr /etc /bin /run/dms; do echo x > $place/x && echo wrote $place; done; exit 0"
     _, log = bench.finish("sh", "-c", script)
     assert "wrote" not in log
@@ -80,7 +80,7 @@ def test_the_kernels_settings_cannot_be_written(bench: Bench) -> None:
     assert "wrote" not in bench.finish("sh", "-c", script)[1]
 
 
-def test_no_right_is_left(bench: Bench) -> None:
+def test_sandbox_has_no_capabilities_and_no_new_privileges(bench: Bench) -> None:
     _, log = bench.finish("sh", "-c", "id -u; grep -E '^(CapEff|CapPrm|CapAmb|NoNewPrivs)' /proc/self/status")
     assert log.split() == [
         "65534",
@@ -97,7 +97,7 @@ def test_no_right_is_left(bench: Bench) -> None:
     assert ended.cause is Cause.EXIT_CODE
 
 
-def test_outside_it_is_nobody(bench: Bench) -> None:
+def test_sandbox_processes_are_not_root_on_the_host(bench: Bench) -> None:
     require("root")
     started = bench.start("sleep", "60")
     pids = bench.pids(started.execution_id)
@@ -120,7 +120,9 @@ def test_the_network_is_unreachable(bench: Bench) -> None:
     assert "unreachable" in log
 
 
-def test_the_environment_is_the_ensembles_alone(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_has_only_the_variables_of_the_ensemble(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("DMS_PASSPHRASE", "secret")
     _, log = bench.finish("env", params={"environment": ["GREETING=hello = world", "LD_PRELOAD="]})
     variables = dict(line.split("=", 1) for line in log.splitlines())
@@ -128,7 +130,7 @@ def test_the_environment_is_the_ensembles_alone(bench: Bench, monkeypatch: pytes
     assert set(variables) <= {"PATH", "HOME", "USER", "PWD", "OLDPWD", "LD_PRELOAD", "SHLVL", "_"}
 
 
-def test_a_preloaded_library_never_reaches_the_program_outside(bench: Bench, tmp_path: Path) -> None:
+def test_ld_preload_never_affects_the_sandbox_launcher(bench: Bench, tmp_path: Path) -> None:
     library = tmp_path / "missing.so"
     _, log = bench.finish("true", params={"environment": [f"LD_PRELOAD={library}"]})
     warned = [line for line in log.splitlines() if "missing.so" in line]
@@ -152,7 +154,9 @@ def test_volumes_are_mounted_with_their_mode(bench: Bench, tmp_path: Path) -> No
     assert not (tmp_path / "fixed" / "x").exists()
 
 
-def test_no_program_of_a_volume_builds_the_sandbox(bench: Bench, tmp_path: Path, monkeypatch) -> None:
+def test_programs_in_a_volume_are_not_used_to_build_the_sandbox(
+    bench: Bench, tmp_path: Path, monkeypatch
+) -> None:
     (tmp_path / "umount").write_text("#!/bin/sh\necho planted\n")
     for path in (tmp_path, tmp_path / "umount"):
         path.chmod(0o755)
@@ -184,7 +188,7 @@ def test_no_program_of_a_volume_builds_the_sandbox(bench: Bench, tmp_path: Path,
         ({"params": {"NetworkMode": "host"}}, Cause.CONFINEMENT, "namespace"),
     ],
 )
-def test_what_it_cannot_give_is_refused(
+def test_unsupported_options_are_refused(
     bench: Bench, members: dict[str, Any], cause: Cause, word: str
 ) -> None:
     with pytest.raises(ExecutorError) as refused:
@@ -193,7 +197,7 @@ def test_what_it_cannot_give_is_refused(
     assert word in refused.value.detail
 
 
-def test_without_the_programs_it_refuses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_start_is_refused_without_bwrap_or_unshare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     executor = ProcessExecutor("did:key:none", tmp_path)
     monkeypatch.setenv("PATH", str(tmp_path))
     found = executor.check_availability()

@@ -70,13 +70,13 @@ def test_a_failing_script_is_named(bench: Bench) -> None:
     assert "broken" in failed.value.detail
 
 
-def test_a_memory_bomb_ends_for_its_reason(bench: Bench) -> None:
+def test_memory_bomb_ends_as_out_of_memory(bench: Bench) -> None:
     ended, _ = bench.finish("sh", "-c", "x=x; while :; do x=$x$x; done", ram_bytes=32 * MIB)
     assert ended.cause is Cause.OOM_KILLED
     assert str(32 * MIB) in ended.detail
 
 
-def test_it_uses_more_than_it_reserves_up_to_its_limits(bench: Bench) -> None:
+def test_sandbox_may_exceed_its_reservation_up_to_its_limits(bench: Bench) -> None:
     hungry = "head -c 60000000 /dev/zero > /tmp/x && head -c 5000000 /dev/zero > x && sleep 3"
     reserved = {"ram_bytes": 32 * MIB, "disk_bytes": MIB}
     ended, log = bench.finish(
@@ -90,7 +90,7 @@ def test_a_file_bomb_on_tmp_counts_as_memory(bench: Bench) -> None:
     assert ended.cause is Cause.OOM_KILLED
 
 
-def test_a_fork_bomb_ends_for_its_reason(bench: Bench) -> None:
+def test_fork_bomb_ends_with_the_process_limit_cause(bench: Bench) -> None:
     started = bench.start("sh", "-c", "f() { f & f & wait; f; }; f; sleep 60", ram_bytes=512 * MIB)
     peak = 0
     while bench.executor.inspect(started.execution_id).state is ExecutionState.RUNNING:
@@ -117,7 +117,7 @@ DELETED = (
     ],
     ids=["one file", "many files", "deleted files"],
 )
-def test_a_full_disk_ends_for_its_reason(bench: Bench, script: str) -> None:
+def test_full_disk_ends_with_the_disk_limit_cause(bench: Bench, script: str) -> None:
     ended, _ = bench.finish("sh", "-c", script, disk_bytes=4 * MIB)
     assert ended.cause is Cause.DISK_LIMIT, ended.detail
 
@@ -146,7 +146,7 @@ def test_a_command_inside_is_killed_for_memory_before_the_site(bench: Bench) -> 
         terminal.close()
 
 
-def test_kill_names_its_cause(bench: Bench) -> None:
+def test_kill_records_its_cause(bench: Bench) -> None:
     name = bench.start("sh", "-c", "trap '' TERM; sleep 60").execution_id
     bench.executor.kill(name, Cause.DISK_LIMIT, "too much")
     ended = bench.executor.inspect(name)
@@ -155,7 +155,7 @@ def test_kill_names_its_cause(bench: Bench) -> None:
     assert bench.executor.inspect(name).cause is Cause.DISK_LIMIT
 
 
-def test_a_kill_from_outside_is_told_apart_from_memory(bench: Bench) -> None:
+def test_external_kill_is_distinguished_from_out_of_memory(bench: Bench) -> None:
     name = bench.start("sleep", "60").execution_id
     for pid in bench.pids(name):
         with suppress(ProcessLookupError):  # the end of one may be the end of the others
@@ -163,7 +163,7 @@ def test_a_kill_from_outside_is_told_apart_from_memory(bench: Bench) -> None:
     assert bench.ended(name).cause is Cause.KILLED
 
 
-def test_stop_lets_it_end_by_itself(bench: Bench) -> None:
+def test_stop_lets_the_process_exit_gracefully(bench: Bench) -> None:
     name = bench.start(
         "sh", "-c", "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"
     ).execution_id
@@ -194,7 +194,7 @@ def test_a_worker_that_stops_does_not_wait_for_the_grace(bench: Bench) -> None:
     assert bench.executor.stop(name, 0).cause is Cause.STOPPED
 
 
-def test_what_does_not_exist_is_harmless(bench: Bench) -> None:
+def test_operations_on_a_missing_sandbox_are_harmless(bench: Bench) -> None:
     executor = bench.executor
     assert executor.inspect("nothing").state is ExecutionState.GONE
     assert executor.stop("nothing", 1).state is ExecutionState.GONE
@@ -244,7 +244,7 @@ def test_logs_are_bounded_and_keep_the_newest(bench: Bench) -> None:
     assert bench.log(ended.execution_id, "stdout", tail=wanted).splitlines() == lines[10:]
 
 
-def test_another_worker_adopts(bench: Bench) -> None:
+def test_another_worker_adopts_a_running_sandbox(bench: Bench) -> None:
     """Start in a process that ends at once; this one finds the execution, and starting again is harmless."""
     request = bench.request("sh", "-c", "echo up; while [ ! -e go ]; do sleep 0.02; done; exit 5")
     child = os.fork()
@@ -280,7 +280,7 @@ def test_a_sandbox_without_its_parent_is_ended(bench: Bench, boot: str, cause: C
     assert not any(read_start_ticks(pid) for pid in pids)
 
 
-def test_watch_tells_each_end_once(bench: Bench) -> None:
+def test_watch_reports_each_exit_once(bench: Bench) -> None:
     told: list[str] = []
     stop = threading.Event()
     watcher = threading.Thread(target=bench.executor.watch, args=(bench.node_did, told.append, stop))

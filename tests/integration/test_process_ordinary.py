@@ -98,7 +98,7 @@ def ask(home: Path, did: str, backend: str) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("backend", ["bwrap", "unshare"])
-def test_without_a_delegated_group_it_runs_only_own_work(home: Path, backend: str) -> None:
+def test_unprivileged_worker_without_a_cgroup_runs_only_local_work(home: Path, backend: str) -> None:
     require("bwrap" if backend == "bwrap" else "userns")
     answer = ask(home, f"did:key:{uuid.uuid4().hex}", backend)
     assert answer["unlimited"] == ["CPU", "memory"]
@@ -111,7 +111,7 @@ def test_without_a_delegated_group_it_runs_only_own_work(home: Path, backend: st
 
 
 @pytest.mark.parametrize("backend", ["bwrap", "unshare"])
-def test_with_a_delegated_group_it_runs_and_limits(home: Path, backend: str) -> None:
+def test_unprivileged_worker_with_a_delegated_cgroup_enforces_limits(home: Path, backend: str) -> None:
     require("bwrap" if backend == "bwrap" else "userns")
     did = f"did:key:{uuid.uuid4().hex}"
     groups = CgroupManager(hash_node_did(did))

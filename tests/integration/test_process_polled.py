@@ -42,7 +42,7 @@ def test_work_of_other_site_is_refused(bench: Bench) -> None:
     ],
     ids=["rlimit", "memory", "tmpfs", "processes"],
 )
-def test_limits_apply(bench: Bench, script: str, cause: Cause) -> None:
+def test_polled_limits_end_the_sandbox_with_their_cause(bench: Bench, script: str, cause: Cause) -> None:
     execution, log = bench.finish("sh", "-c", script, ram_bytes=16 * MIB)
     assert execution.cause is cause, log
     assert "no control group" in execution.notes[0]

@@ -24,7 +24,7 @@ def stats(bench: Bench, name: str) -> ExecutionStats:
     return bench.executor.read_stats([name])[name]
 
 
-def test_cpu_memory_and_disk_of_a_sandbox(bench: Bench) -> None:
+def test_stats_report_cpu_memory_and_disk_of_a_sandbox(bench: Bench) -> None:
     script = "dd if=/dev/zero of=/work/out bs=1M count=6 2>/dev/null; while :; do :; done"
     name = bench.start("sh", "-c", script, cpu_centicores=20).execution_id
     wait_for(lambda: (stats(bench, name).written_bytes or 0) >= 6 * MIB, what="6 MiB written")
@@ -44,6 +44,6 @@ def test_cpu_memory_and_disk_of_a_sandbox(bench: Bench) -> None:
     assert bench.executor.list_external_containers(bench.node_did) == []
 
 
-def test_what_has_ended_or_never_was_is_left_out(bench: Bench) -> None:
+def test_stats_omit_ended_and_unknown_sandboxes(bench: Bench) -> None:
     execution, _ = bench.finish("true")
     assert bench.executor.read_stats([execution.execution_id, "never-was"]) == {}

@@ -40,7 +40,7 @@ def made(folder: Path, name: str, size: int) -> Path:
     return folder / name
 
 
-def test_a_machine_follows_the_releases_of_the_root_that_it_joined(taken, postgres_url, tmp_path):
+def test_machine_installs_only_releases_signed_by_the_root_it_joined(taken, postgres_url, tmp_path):
     publication.trust_release_signer(postgres_url)  # a site that offers nothing yet
     assert not publication.install_site_release(postgres_url, print)
     with psycopg.connect(postgres_url) as connection:  # as it was before releases were signed

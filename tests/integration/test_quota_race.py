@@ -10,9 +10,11 @@ ROUNDS = 6
 PROGRAM = "tests.integration.quota_race"
 
 
-def test_on_sqlite(tmp_path: Path) -> None:
+def test_concurrent_submissions_do_not_exceed_the_quota_on_sqlite(tmp_path: Path) -> None:
     race(PROGRAM, ROUNDS, tmp_path)
 
 
-def test_on_postgresql(tmp_path: Path, postgres_url: str) -> None:
+def test_concurrent_submissions_do_not_exceed_the_quota_on_postgresql(
+    tmp_path: Path, postgres_url: str
+) -> None:
     race(PROGRAM, ROUNDS, tmp_path, DATABASE_URL=postgres_url)

@@ -85,7 +85,7 @@ def test_a_task_runs_and_leaves_nothing_but_its_log(node: Node) -> None:
     assert not Reservation.objects.exists()
 
 
-def test_what_runs_is_adopted_by_a_new_worker(node: Node) -> None:
+def test_running_execution_is_adopted_by_a_new_worker(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
     run.allocation_start(row.pk)
     row.refresh_from_db()
@@ -99,7 +99,7 @@ def test_what_runs_is_adopted_by_a_new_worker(node: Node) -> None:
     assert [item.state for item in executor.list_executions(node.identity.did)] == [ExecutionState.RUNNING]
 
 
-def test_an_end_that_nobody_saw_is_found(node: Node) -> None:
+def test_missed_exit_is_detected(node: Node) -> None:
     row = deploy(node, "service", "sh", "-c", "exit 3")
     run.allocation_start(row.pk)
 
@@ -113,7 +113,7 @@ def test_an_end_that_nobody_saw_is_found(node: Node) -> None:
     assert status_of(row) == states.FAILED
 
 
-def test_what_no_row_wants_is_removed(node: Node) -> None:
+def test_execution_without_an_allocation_is_removed(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
     run.allocation_start(row.pk)
     Allocation.objects.filter(pk=row.pk).update(status="terminated")
@@ -123,7 +123,7 @@ def test_what_no_row_wants_is_removed(node: Node) -> None:
     assert executor.inspect(row.execution_id).state == ExecutionState.GONE
 
 
-def test_a_node_that_is_back_stores_the_log_of_what_has_moved_and_removes_it(node: Node) -> None:
+def test_returning_node_stores_the_log_of_a_moved_allocation_and_removes_it(node: Node) -> None:
     service = world.allocation("service", **command("sh", "-c", "echo before; sleep 600"))
     nodes = {"here": {"allocations": ["one"], "failure_recovery": "redeploy"}}
     deployment = world.submit(node, world.make_owner(), world.ensemble({"one": service}, nodes=nodes))
@@ -164,7 +164,7 @@ def test_lost_wake_ups_are_taken_up_by_the_sweep(node: Node) -> None:
     assert status_of(row) == states.COMPLETED
 
 
-def test_messages_that_come_together_start_an_allocation_once(node: Node) -> None:
+def test_concurrent_messages_start_an_allocation_once(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
     gate, runner = threading.Barrier(4), NodeRunner(node.pk)
 
@@ -186,7 +186,7 @@ def test_messages_that_come_together_start_an_allocation_once(node: Node) -> Non
     eventually(lambda: status_of(row) == states.RUNNING, "the engine has heard of it")
 
 
-def test_a_command_that_does_not_exist_says_so(node: Node) -> None:
+def test_missing_command_fails_with_its_name(node: Node) -> None:
     row = deploy(node, "task", "no-such-program")
     run.allocation_start(row.pk)
     eventually(lambda: ended(row), "the start failed")

@@ -170,7 +170,7 @@ def owner(site: Site) -> Client:
         pytest.param(by_supervisor("RestForOne"), REST, id="RestForOne"),
     ],
 )
-def test_exactly_the_right_ones_restart_in_order_with_the_reason(
+def test_exactly_the_expected_allocations_restart_in_order_with_the_reason(
     site: Site, docker_client: DockerClient, owner: Client, tree: dict[str, Any], expected: tuple[str, ...]
 ) -> None:
     deployment = site.deploy(**tree)
@@ -209,7 +209,7 @@ def test_exactly_the_right_ones_restart_in_order_with_the_reason(
         assert words in page
 
 
-def test_who_stays_down_takes_nobody_along(site: Site, docker_client: DockerClient) -> None:
+def test_allocation_that_stays_down_does_not_restart_others(site: Site, docker_client: DockerClient) -> None:
     names = [name.replace(" ", "-") for name in FAILURES]
     tree = {name: serving(failure_recovery="stay_down", restart=None) for name in [*names, "by"]}
     for one in tree.values():

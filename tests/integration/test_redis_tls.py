@@ -110,7 +110,7 @@ def _asked(url: str, home: Path) -> dict[str, str]:
         ("?ssl_cert_reqs=none", "answered"),
     ],
 )
-def test_a_certificate_counts_when_its_authority_is_known_or_the_address_asks_for_no_check(
+def test_redis_certificate_must_be_trusted_unless_the_url_disables_verification(
     asked: str, answer: str, guarded: tuple[str, Path], tmp_path: Path
 ) -> None:
     url, certificate = guarded

@@ -58,7 +58,7 @@ def pages(site: BedSite) -> str:
         return "".join(answer.text for answer in found.values())
 
 
-def test_results_come_back_and_the_secret_stays_where_it_is(idle: Bed, tmp_path: Path) -> None:
+def test_results_are_returned_and_the_secret_does_not_leak(idle: Bed, tmp_path: Path) -> None:
     one = idle.sites[0]
     one.cli("secret", "set", "TOKEN", stdin=VALUE)
     folder = tmp_path / "project"
@@ -104,7 +104,7 @@ def test_results_come_back_and_the_secret_stays_where_it_is(idle: Bed, tmp_path:
         assert found_in(site, tmp_path / f"backup{number}") == []
 
 
-def test_an_ensemble_takes_a_folder_along_and_says_where_its_results_are(idle: Bed, tmp_path: Path) -> None:
+def test_ensemble_uploads_a_folder_and_reports_where_its_results_are(idle: Bed, tmp_path: Path) -> None:
     one = idle.sites[0]
     (tmp_path / "project").mkdir()
     (tmp_path / "project" / "a.txt").write_text("from the folder")

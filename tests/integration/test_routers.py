@@ -65,7 +65,7 @@ def test_the_first_large_datagram_arrives(rig, size):
     assert echoed(rig.cache.inside, rig.web.address, size)
 
 
-def test_the_way_between_the_machines_carries_no_clear_text(rig):
+def test_traffic_between_machines_is_encrypted(rig):
     with rig.world.internet.entered():
         tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
     with tap:
@@ -85,7 +85,7 @@ def test_names_lead_to_other_machines_and_other_names_resolve_as_before(rig):
     assert rig.cache.lookup(INTERNET_NAME) == {INTERNET}
 
 
-def test_a_name_follows_the_plan_and_hides_no_longer_name(rig):
+def test_dns_name_follows_the_plan_and_does_not_shadow_longer_names(rig):
     copies = [Name(name="example", address=guest.address) for guest in (rig.web, rig.cache)]
     rig.mesh.names += copies
     rig.mesh.apply()
@@ -131,7 +131,7 @@ def test_the_private_key_is_in_one_private_file_and_unknown_to_the_engine(rig):
     assert [change for change in router.diff() or () if "key" in change["Path"]] == []
 
 
-def test_an_old_address_leads_to_its_holder_from_both_machines(rig):
+def test_old_address_forwards_to_its_holder_from_both_machines(rig):
     old = rig.mesh.subnets[""][-20]
     rig.mesh.extra = {"forwards": (AddressForward(old=old, new=rig.cache.address),)}
     neighbour = rig.mesh.guest(rig.mesh.sides[1], "neighbour")
@@ -172,7 +172,7 @@ def test_an_endpoint_that_another_site_names_gets_only_handshakes(rig):
     rig.mesh.linked()
 
 
-def test_an_address_that_has_led_into_the_tunnel_never_leads_to_the_local_network(rig):
+def test_former_tunnel_address_is_never_routed_to_the_local_network(rig):
     public = rig.mesh.sides[0]
     plan, printer = rig.mesh.plan(), IPv4Address(BEYOND[1])
     share = AddressShare(segment="far", ranges=(IPv4Network(printer),), router=printer)
@@ -198,7 +198,7 @@ def opened(router) -> None:
     assert router.exec_run(["nft", rules]).exit_code == 0
 
 
-def test_a_router_leads_neither_a_peer_nor_a_container_out_of_their_segment(rig):
+def test_router_does_not_forward_peers_or_containers_out_of_their_segment(rig):
     public = rig.world.machines[0]
     subnets = {"": "10.216.12.0/22", "back": "10.216.16.0/22"}
     with (

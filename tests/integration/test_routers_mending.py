@@ -97,7 +97,7 @@ def test_a_dead_link_is_noticed_in_seconds_and_heals_without_the_node(pair):
     wait_for(pair.answers, timeout_s=MENDED_S)
 
 
-def test_a_changed_address_is_mended_on_either_side(pair):
+def test_link_recovers_after_an_address_change_on_either_side(pair):
     for machine in pair.world.machines:
         pair.world.readdress(machine)
         assert pair.mended() < MENDED_S, machine.plan.name
@@ -119,7 +119,7 @@ def test_a_router_comes_back_after_its_engine(pair):
         assert pair.mended() < MENDED_S
 
 
-def test_a_narrow_path_that_says_nothing_carries_everything(pair):
+def test_large_packets_cross_a_low_mtu_path_without_icmp(pair):
     hub, names = pair.world.internet, [machine.plan.name for machine in pair.world.machines]
     rules = "table ip narrow { chain out { type filter hook output priority 0; ip protocol icmp drop; }; }"
     hub.run("nft", rules)
@@ -148,7 +148,7 @@ def test_a_router_takes_a_free_port_of_the_range_or_says_that_there_is_none(two,
         assert network.apply_at(side, network.plan()).endpoints[0].port == 15_001
 
 
-def test_two_members_behind_nat_meet_where_a_third_one_sees_them(tmp_path):
+def test_two_members_behind_nat_connect_at_the_addresses_a_third_member_observes(tmp_path):
     with world("cone", "cone", "") as made, mesh(made.machines, tmp_path) as network:
         left, right = network.guest(network.sides[0], "left"), network.guest(network.sides[1], "right")
         network.linked()
@@ -156,7 +156,7 @@ def test_two_members_behind_nat_meet_where_a_third_one_sees_them(tmp_path):
         assert carries_everything(left, right)
 
 
-def test_a_third_member_relays_what_it_cannot_read(tmp_path):
+def test_third_member_relays_traffic_that_it_cannot_decrypt(tmp_path):
     with world("symmetric", "symmetric", "") as made, mesh(made.machines, tmp_path) as network:
         first, second, third = network.sides
         left, right = network.guest(first, "left"), network.guest(second, "right")
@@ -183,7 +183,7 @@ def test_a_third_member_relays_what_it_cannot_read(tmp_path):
         network.linked(Way.NONE)
 
 
-def test_a_relayed_pair_goes_back_to_a_direct_way_that_has_healed(tmp_path):
+def test_relayed_pair_returns_to_the_direct_path_when_it_recovers(tmp_path):
     with world("", "", "") as made, mesh(made.machines, tmp_path) as network:
         first, second, third = network.sides
         left, right = network.guest(first, "left"), network.guest(second, "right")

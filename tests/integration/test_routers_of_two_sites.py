@@ -10,7 +10,7 @@ from workers.executors.docker.engine import Engine
 from workers.network.router.routers import Routers
 
 
-def test_the_routers_of_two_sites_on_one_machine_keep_apart(tmp_path: Path) -> None:
+def test_routers_of_two_sites_on_one_machine_are_isolated(tmp_path: Path) -> None:
     with (
         world("", "cone") as made,
         mesh(made.machines, tmp_path) as first,

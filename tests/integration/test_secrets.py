@@ -109,7 +109,7 @@ def test_the_output_of_run_is_what_the_command_wrote(idle: Bed) -> None:
         one.cli("secret", "delete", "TOKEN", "--force")
 
 
-def test_a_restart_gets_the_new_value_or_the_one_from_before_while_its_site_is_away(
+def test_restart_gets_the_new_secret_or_the_previous_one_while_its_site_is_offline(
     idle: Bed, tmp_path: Path
 ) -> None:
     one, two, _ = idle.sites

@@ -90,7 +90,7 @@ def test_an_update_loses_no_request_in_either_network_of_a_service(shop: Shop):
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("image")
-def test_copies_have_a_front_in_each_network_and_leave_nothing_behind(shop: Shop):
+def test_replicas_have_a_load_balancer_in_each_network_and_are_cleaned_up(shop: Shop):
     shop.ports, back = PORTS[:1], chosen(240, internal=True)
     both = {"execution": inside(FRONT, back | {"aliases": ["office"]}), "healthcheck": CHECK, "replicas": 2}
     inner = proxy(back | {"address": "10.213.240.2"})
@@ -127,7 +127,7 @@ def test_a_fixed_address_is_kept_free_and_its_old_instance_ends_first(shop: Shop
     assert old.ended_at and new.started_at and old.ended_at < new.started_at
 
 
-def test_a_subnet_takes_nothing_from_the_machine_or_from_another_deployment(
+def test_subnet_may_not_overlap_the_machine_or_another_deployment(
     rig: Rig, other: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch, tmp_path
 ) -> None:
     other.docker.start(sleeper(other, chosen(242)))
@@ -149,9 +149,7 @@ def test_a_subnet_takes_nothing_from_the_machine_or_from_another_deployment(
     assert address == "10.213.244.2"
 
 
-def test_a_network_that_waits_for_a_deployment_makes_room_for_a_subnet(
-    rig: Rig, docker_client: DockerClient
-) -> None:
+def test_spare_network_is_removed_to_free_a_requested_subnet(rig: Rig, docker_client: DockerClient) -> None:
     spare = rig.docker._networks.ensure("ended")
     (subnet,) = list_network_subnets(docker_client.api.inspect_network(spare))
     rig.docker.remove_deployment("ended")
@@ -196,7 +194,7 @@ def test_a_kept_container_starts_again_in_networks_that_were_removed(
     assert rig.run("sh", "-c", script, params=params, attempt=2)[1].split() == ["2", "3", "1"]
 
 
-def test_a_one_off_finds_only_the_services_in_its_networks(rig: Rig) -> None:
+def test_one_off_container_resolves_only_services_in_its_networks(rig: Rig) -> None:
     page = "mkdir /www; echo served > /www/index.html; exec httpd -f -p 80 -h /www"
     for name, network in (("db", chosen(247, internal=True)), ("web", FRONT)):
         rig.start("sh", "-c", page, params=inside(network), dns_name=name, allocation_id=name)

@@ -15,7 +15,7 @@ from node import wake
 from tests.support.services import redis_server
 
 
-def test_a_silent_broker_holds_up_one_caller_and_not_the_next(
+def test_unresponsive_broker_delays_only_the_first_caller(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with redis_server(tmp_path) as url, Redis.from_url(url) as client, Celery(set_as_current=False) as app:

@@ -45,7 +45,7 @@ def alive(pid: int) -> bool:
     return table.read_start_ticks(pid) is not None
 
 
-def test_the_first_start_tells_the_admin_password_once(live: Site) -> None:
+def test_first_start_prints_the_admin_password_once(live: Site) -> None:
     assert "password:" in live.first_output
     status = live.json("status")
     assert status["ready"]
@@ -55,7 +55,7 @@ def test_the_first_start_tells_the_admin_password_once(live: Site) -> None:
     assert all(entry["pss_bytes"] > 0 and entry["state"] == "running" for entry in status["processes"])
 
 
-def test_another_up_says_that_it_runs(live: Site) -> None:
+def test_second_up_reports_that_the_site_is_already_running(live: Site) -> None:
     before = processes(live)
     assert "already running" in live.up().stdout
     assert processes(live) == {**before} or {n: e["pid"] for n, e in processes(live).items()} == {
@@ -63,7 +63,7 @@ def test_another_up_says_that_it_runs(live: Site) -> None:
     }
 
 
-def test_secrets_are_their_owners_alone(live: Site) -> None:
+def test_secret_files_are_readable_only_by_their_owner(live: Site) -> None:
     for path in [*(live.home / "secrets").iterdir(), *(live.home / "key").iterdir()]:
         assert path.stat().st_mode & 0o077 == 0, path
 
@@ -117,7 +117,7 @@ def test_sigterm_stops_everything_within_its_time_and_the_next_start_keeps_the_p
     assert "password:" not in second
 
 
-def test_a_killed_supervisor_leaves_nobody_and_does_not_block_the_next_start(live: Site) -> None:
+def test_killed_supervisor_leaves_no_process_and_does_not_block_the_next_start(live: Site) -> None:
     pids = [entry["pid"] for entry in processes(live).values()]
     os.kill(live.document["pid"], signal.SIGKILL)
     wait_for(lambda: not any(alive(pid) for pid in pids), what="the end of all processes")

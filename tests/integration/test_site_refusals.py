@@ -28,7 +28,7 @@ def refusal(site: Site, *args: str) -> dict[str, str]:
     return problem
 
 
-def test_port_in_use(site: Site) -> None:
+def test_start_fails_if_the_port_is_in_use(site: Site) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         problem = refusal(site, "--port", str(port))
@@ -36,7 +36,7 @@ def test_port_in_use(site: Site) -> None:
     assert "--port" in problem["hint"]
 
 
-def test_a_home_that_cannot_be_written(site: Site) -> None:
+def test_start_fails_if_the_home_is_not_writable(site: Site) -> None:
     site.home.write_text("a file, not a folder")
     try:
         problem = refusal(site, "--port", "0")
@@ -46,20 +46,20 @@ def test_a_home_that_cannot_be_written(site: Site) -> None:
         site.home.unlink()
 
 
-def test_no_free_disk(site: Site) -> None:
+def test_start_fails_without_free_disk(site: Site) -> None:
     site.environment = {"DMS_HOME_MIN_FREE_BYTES": str(1 << 60)}
     problem = refusal(site, "--port", "0")
     assert "MiB are free on the disk of" in problem["detail"]
 
 
-def test_no_redis(site: Site) -> None:
+def test_start_fails_if_redis_is_unreachable(site: Site) -> None:
     site.environment = {"REDIS_URL": "unix:///nowhere/redis.sock", "DMS_READY_TIMEOUT_S": "5"}
     problem = refusal(site, "--port", "0")
     assert "made no progress for 5 s" in problem["detail"]
     assert str(site.home / "log") in problem["hint"]
 
 
-def test_a_setting_that_is_no_number(site: Site) -> None:
+def test_start_fails_if_a_numeric_setting_is_invalid(site: Site) -> None:
     site.environment = {"DMS_REDIS_MAX_MEMORY_BYTES": "plenty"}
     done = site.cli("up", "--detach", check=False)
     assert done.returncode == 1

@@ -75,7 +75,7 @@ def test_an_upgrade_copies_the_databases_and_waits_for_the_end_of_an_older_site(
     assert "does not know its migration node.9999_x" in stock.manage("migrate", code=1)
 
 
-def test_another_home_is_refused_and_a_moved_one_is_not(stock, tmp_path, postgres_spare_url):
+def test_migrate_refuses_a_different_home_and_accepts_a_moved_one(stock, tmp_path, postgres_spare_url):
     stock.settings["DATABASE_URL"] = postgres_spare_url
     stock.manage("migrate")
     empty, foreign, copy = (Stock(tmp_path / name, stock.settings) for name in ("empty", "foreign", "copy"))

@@ -67,7 +67,7 @@ def test_redis_runs_until_the_last_process_ends_and_outlives_its_keeper(tmp_path
         assert not is_broker_responding(home)
 
 
-def test_plain_uvicorn_says_what_is_missing_and_knows_its_port(stock):
+def test_plain_uvicorn_reports_missing_processes_and_detects_its_port(stock):
     web = stock.start("uvicorn dmsweb.asgi:application --port 0")
     stock.says(web, "Uvicorn running")
     for path in ("/login/", "/api/v1/nodes/", "/readyz"):

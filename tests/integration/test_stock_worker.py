@@ -73,7 +73,7 @@ def password_of(site: Site) -> str:
     return (site.home / "secrets" / "broker").read_text().strip()
 
 
-def test_a_worker_before_migrate_says_what_to_run(tmp_path: Path) -> None:
+def test_worker_started_before_migrate_names_the_command_to_run(tmp_path: Path) -> None:
     (line,) = celery(Stock(tmp_path / "home"), "worker", code=1).splitlines()
     assert "manage.py migrate" in line
 
@@ -91,7 +91,7 @@ def test_options_that_cannot_work_are_refused_in_one_line(beside: Stock, options
     assert hint in line
 
 
-def test_the_usual_options_apply(beside: Stock, tmp_path: Path) -> None:
+def test_standard_celery_worker_options_apply(beside: Stock, tmp_path: Path) -> None:
     log = tmp_path / "log"
     options = f"-n extra@host -X executor,network -c 3 -P prefork -l info -f {log}"
     extra = beside.start(f"celery -A dmsweb worker {options}")
@@ -103,7 +103,7 @@ def test_the_usual_options_apply(beside: Stock, tmp_path: Path) -> None:
     assert extra.wait(10) == 0
 
 
-def test_inspect_tells_no_password(site: Site, beside: Stock) -> None:
+def test_celery_inspect_reveals_no_password(site: Site, beside: Stock) -> None:
     for command, told in (("conf", "worker_pool"), ("report", "kombu"), ("stats", "max-concurrency")):
         answer = celery(beside, f"inspect {command} --timeout 3")
         assert told in answer and password_of(site) not in answer and "DATABASES" not in answer

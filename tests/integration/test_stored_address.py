@@ -31,7 +31,7 @@ def statuses(site: Site, host: str) -> set[int]:
         return {client.get(f"{site.url}/livez").status_code for _ in range(20)}
 
 
-def test_a_stored_address_counts_in_every_process_and_locks_nobody_out(tmp_path: Path) -> None:
+def test_stored_address_applies_in_every_process_without_locking_users_out(tmp_path: Path) -> None:
     require("assets")
     certificate, secure = TlsProxy(tmp_path).certificate, free_port()
     url, trust = f"https://localhost:{secure}", ssl.create_default_context(cafile=str(certificate))

@@ -69,7 +69,9 @@ def test_ssh_scp_sftp_and_forwards_work(bed: Bed, echo: str, tmp_path: Path) -> 
         works(computer, f"{echo[:12]}.dms")
 
 
-def test_ssh_job_survives_until_a_revocation_and_a_stop_is_explained(bed: Bed, tmp_path: Path) -> None:
+def test_ssh_background_job_survives_until_revocation_and_a_stop_is_explained(
+    bed: Bed, tmp_path: Path
+) -> None:
     home, provider = bed.sites
     node = {"allocations": ["web"], "peer": peer_of(provider)}
     tree = {"version": "V1", "allocations": {"web": WEB}, "nodes": {"n": node}}
@@ -102,7 +104,7 @@ def test_rsync_and_git_work_with_debians_programs(bed: Bed, tmp_path: Path) -> N
     home.cli("shutdown", key, "--wait")
 
 
-def test_a_folder_is_synced_into_a_volume_there_and_back(bed: Bed, echo: str, tmp_path: Path) -> None:
+def test_folder_is_synced_to_a_remote_volume_and_back(bed: Bed, echo: str, tmp_path: Path) -> None:
     (tmp_path / "there").mkdir()
     (tmp_path / "there/blob").write_bytes(BLOB)
     bed.sites[0].cli("volume", "sync", str(tmp_path / "there"), "kept:/synced")
@@ -111,7 +113,7 @@ def test_a_folder_is_synced_into_a_volume_there_and_back(bed: Bed, echo: str, tm
     assert (tmp_path / "back/blob").read_bytes() == BLOB
 
 
-def test_a_file_goes_there_and_moves_home_with_its_volume(bed: Bed, echo: str, tmp_path: Path) -> None:
+def test_remote_file_moves_to_the_local_site_with_its_volume(bed: Bed, echo: str, tmp_path: Path) -> None:
     home = bed.sites[0]
     (tmp_path / "blob").write_bytes(BLOB)
     home.cli("cp", str(tmp_path / "blob"), f"{echo}:/kept/blob")
@@ -122,7 +124,7 @@ def test_a_file_goes_there_and_moves_home_with_its_volume(bed: Bed, echo: str, t
     wait_for(lambda: not folders(bed.sites[1], "kept"), what="the end of the old copy", timeout_s=60)
 
 
-def test_no_site_has_logged_a_fault(bed: Bed) -> None:
+def test_no_site_logged_a_traceback(bed: Bed) -> None:
     for site in bed.sites:
         for log in (site.home / "log").glob("*.log"):
             assert "Traceback" not in log.read_text(errors="replace"), log

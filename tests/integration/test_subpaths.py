@@ -80,7 +80,7 @@ def test_a_subpath_that_is_no_folder_of_the_volume_fails_the_start(
         rig.start("true", mounts=(replace(public, subpath=path),))
 
 
-def test_a_link_that_comes_after_the_first_look_fails_the_start(
+def test_symlink_created_after_the_first_check_fails_the_start(
     rig: Rig, public: Mount, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(subpaths, "_require_folder", lambda *_: swap(public))

@@ -247,7 +247,7 @@ def test_a_successor_waits_for_the_port_that_its_predecessor_had_open_and_for_no
     assert (shop.row("web").progress, version_at(shop.inner("web"))) == ("", "v2")
 
 
-def test_a_front_keeps_name_and_ports_through_an_update_and_its_own_death(shop: Shop):
+def test_load_balancer_keeps_name_and_ports_through_an_update_and_its_own_crash(shop: Shop):
     shop.ports, order = PORTS, {"update": {"order": "start-first"}, "healthcheck": CHECK}
     shop.deploy(web=web("v1", **order), proxy=proxy())
     (front,), place = shop.fronts(), shop.public("web")
@@ -277,7 +277,7 @@ def test_a_front_keeps_name_and_ports_through_an_update_and_its_own_death(shop: 
     assert shop.fronts() == []
 
 
-def test_a_front_balances_among_the_healthy_copies_and_each_keeps_its_own_name(shop: Shop):
+def test_load_balancer_uses_healthy_replicas_and_each_keeps_its_own_name(shop: Shop):
     shop.ports, check = PORTS[:1], CHECK | {"retries": 1, "on_unhealthy": "keep"}
     shop.deploy(web=web("v1", replicas=3, healthcheck=check), proxy=proxy())
     run.compare(shop.site.node)  # the worker's task, which nobody runs here
@@ -299,7 +299,7 @@ def test_a_front_balances_among_the_healthy_copies_and_each_keeps_its_own_name(s
     assert set(seen) == {"v1", "v2"}, seen
 
 
-def test_a_second_copy_leaves_the_first_its_container_and_its_port(shop: Shop):
+def test_adding_a_replica_keeps_the_container_and_port_of_the_first(shop: Shop):
     shop.ports = PORTS[:1]
     shop.deploy(web=web("v1", healthcheck=CHECK))
     first, place = shop.container(shop.row("web")).id, shop.public("web")
@@ -329,7 +329,7 @@ def test_a_neighbour_reaches_a_fixed_public_port_by_name_unless_the_file_is_for_
     assert answer in said.decode()
 
 
-def test_nginx_follows_a_service_that_gets_a_front_and_loses_it(shop: Shop):
+def test_nginx_follows_a_service_that_gains_and_loses_a_load_balancer(shop: Shop):
     shop.deploy(web=web("v1"), proxy=proxy())
     shop.site.until(lambda: version_at(shop.inner("proxy")) == "v1", "the first answer")
     with visited(shop.inner("proxy")) as seen:
@@ -343,7 +343,7 @@ def test_nginx_follows_a_service_that_gets_a_front_and_loses_it(shop: Shop):
     assert (version_at(shop.inner("proxy")), shop.fronts()) == ("v3", [])
 
 
-def test_a_take_over_is_mended_after_a_worker_died_in_it_and_the_addresses_were_lost(shop: Shop, settings):
+def test_takeover_is_repaired_after_a_worker_crash_that_lost_the_addresses(shop: Shop, settings):
     shop.deploy(web=web("v1"), proxy=proxy())
     shutil.rmtree(settings.DMS_HOME.root / "work" / "addresses")
     shop.apply(
@@ -368,7 +368,7 @@ def test_a_take_over_is_mended_after_a_worker_died_in_it_and_the_addresses_were_
     assert shop.row("web").priv_addr == new.priv_addr
 
 
-def test_a_first_copy_that_restarts_gets_its_address_back_from_the_front(shop: Shop):
+def test_restarted_first_replica_gets_its_address_back_from_the_load_balancer(shop: Shop):
     shop.deploy(web=web("v1", healthcheck=CHECK), proxy=proxy())
     shop.apply(web=web("v1", replicas=2, healthcheck=CHECK), proxy=proxy())
     shop.settled()
@@ -412,7 +412,7 @@ def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(shop: Sh
     assert version_at(shop.inner("proxy")) == "v2"
 
 
-def test_copies_run_without_a_front_where_the_kernel_has_none(shop: Shop, monkeypatch):
+def test_replicas_run_without_a_load_balancer_if_the_kernel_lacks_support(shop: Shop, monkeypatch):
     monkeypatch.setattr(tool, "PROBE", [("balance", ["no address"])])
     shop.ports = PORTS[:1]
     shop.deploy(web=web("v1", replicas=2, healthcheck=CHECK), proxy=proxy())

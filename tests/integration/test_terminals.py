@@ -95,7 +95,7 @@ def until(terminal: Terminal, text: bytes) -> bytes:
     return held
 
 
-def test_outputs_are_apart_and_the_code_comes_back(place: Place) -> None:
+def test_stdout_and_stderr_are_separate_and_the_exit_code_is_returned(place: Place) -> None:
     assert run(place, "sh", "-c", "echo out; echo err >&2; exit 7") == (b"out\n", b"err\n", 7)
     assert run(place, "sh", "-c", "kill -9 $$")[2] == 137
     out, err, code = run(place, "no-such-program")
@@ -118,7 +118,7 @@ def test_megabytes_pass_both_ways_unchanged(place: Place) -> None:
     assert (len(out), hashlib.sha256(out).digest(), code) == (BLOB_BYTES, hashlib.sha256(blob).digest(), 0)
 
 
-def test_the_window_is_right_from_the_first_moment_and_can_be_resized(place: Place) -> None:
+def test_terminal_has_its_size_from_the_start_and_can_be_resized(place: Place) -> None:
     assert run(place, "stty", "size", tty=True, rows=33, columns=111)[0] == b"33 111\r\n"
     script = 'trap "stty size" WINCH; echo ready; while :; do sleep 0.1; done'
     terminal = place.open(ExecCommand(argv=("sh", "-c", script), tty=True, rows=10, columns=20))
@@ -128,7 +128,7 @@ def test_the_window_is_right_from_the_first_moment_and_can_be_resized(place: Pla
     terminal.close()
 
 
-def test_what_is_typed_is_answered_in_any_alphabet(place: Place) -> None:
+def test_terminal_echoes_unicode_input(place: Place) -> None:
     terminal = place.open(ExecCommand(tty=True))
     terminal.write(b"stty -echo; echo begin\n")
     until(terminal, b"begin\r\n")
@@ -138,7 +138,7 @@ def test_what_is_typed_is_answered_in_any_alphabet(place: Place) -> None:
     assert finish(terminal)[2] == 5
 
 
-def test_ctrl_c_ends_the_foreground_alone(place: Place) -> None:
+def test_ctrl_c_ends_only_the_foreground_command(place: Place) -> None:
     terminal = place.open(ExecCommand(argv=("sh",), tty=True))
     terminal.write(b"echo be''gun; sleep 1000\n")
     until(terminal, b"begun\r\n")
@@ -159,7 +159,7 @@ def test_a_signal_reaches_a_command_without_a_terminal(place: Place) -> None:
 
 
 @pytest.mark.parametrize("tty", [True, False])
-def test_closing_ends_everything_of_the_session(place: Place, tty: bool) -> None:
+def test_closing_kills_all_processes_of_the_session(place: Place, tty: bool) -> None:
     script = "trap '' HUP; sleep 1001 & echo here; sleep 1002"
     terminal = place.open(ExecCommand(argv=("sh", "-c", script), tty=tty))
     until(terminal, b"here")
@@ -244,7 +244,7 @@ def test_ssh_login_shell_keeps_path_and_home_of_the_image(profile_image: str, ri
         assert (err, code) == (b"", 3)
 
 
-def test_nothing_is_gained_by_going_in(place: Place) -> None:
+def test_exec_grants_no_more_privileges_than_the_workload_has(place: Place) -> None:
     """Same identity, same bounds, no new privileges."""
     names = "Uid|Gid|NoNewPrivs|CapBnd|CapPrm|CapEff"
     first = run(place, "grep", "-E", names, "/proc/1/status")[0]
@@ -256,14 +256,14 @@ def test_nothing_is_gained_by_going_in(place: Place) -> None:
     ]
 
 
-def test_nothing_of_the_outside_comes_along(place: Place) -> None:
+def test_exec_leaks_no_file_descriptors_or_helper_processes(place: Place) -> None:
     """No descriptor but the three, no process that helped to get in."""
     out = run(place, "sh", "-c", 'for fd in /proc/$$/fd/*; do [ -h "$fd" ] && echo "${fd##*/}"; done')[0]
     assert set(out.split()) <= {b"0", b"1", b"2", b"10", b"255"}  # the last two are a shell's own
     assert b"python" not in run(place, "sh", "-c", "cat /proc/[0-9]*/comm")[0]
 
 
-def test_the_helper_of_a_sandbox_is_closed_to_what_runs_inside() -> None:
+def test_sandbox_exec_helper_cannot_be_inspected_from_inside() -> None:
     """The kernel gives the files of a process that is not dumpable to root, whatever its user."""
     require("root")
     require("cgroup")
@@ -279,7 +279,7 @@ def test_the_helper_of_a_sandbox_is_closed_to_what_runs_inside() -> None:
         assert not helper.exists()
 
 
-def test_a_container_is_cleared_from_within_where_the_host_does_not_let_us(
+def test_terminal_processes_are_killed_from_inside_the_container_without_host_access(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As for a worker without root's rights, or with an engine on another machine."""
@@ -303,7 +303,7 @@ def test_a_container_is_cleared_from_within_where_the_host_does_not_let_us(
     left.close()
 
 
-def test_a_container_without_a_shell_says_what_it_lacks(rig: Rig, docker_client: DockerClient) -> None:
+def test_container_without_a_shell_reports_the_missing_shell(rig: Rig, docker_client: DockerClient) -> None:
     """Its terminal has the right size in the end: the engine sets it once the command runs."""
     content = io.BytesIO()
     with tarfile.open(fileobj=content, mode="w") as layer:
@@ -326,12 +326,12 @@ def test_a_container_without_a_shell_says_what_it_lacks(rig: Rig, docker_client:
         docker_client.images.remove(f"{image}:1", force=True)
 
 
-def test_what_does_not_run_is_not_entered(rig: Rig) -> None:
+def test_exec_into_a_container_that_is_not_running_is_refused(rig: Rig) -> None:
     with pytest.raises(ExecutorError, match="does not run"):
         rig.docker.open_terminal("nothing", ExecCommand())
 
 
-def test_a_sandbox_has_one_user() -> None:
+def test_sandbox_exec_refuses_another_user() -> None:
     require("cgroup")
     require("userns")
     with process_bench("unshare") as bench:

@@ -106,7 +106,7 @@ def test_sites_know_each_other_and_are_reached_from_here(testbed):
     assert all(one["engine"] and one["token"] for one in status["sites"])
 
 
-def test_what_one_may_call_there_is_what_bidding_takes(testbed):
+def test_sites_grant_each_other_the_capabilities_needed_for_bidding(testbed):
     one, two, _ = testbed.sites
     for site, other in ((one, two), (two, one)):
         listed = site.json("cap", "list")["items"]
@@ -114,7 +114,7 @@ def test_what_one_may_call_there_is_what_bidding_takes(testbed):
         assert {"/public", "/dms/deployment"} <= given
 
 
-def test_a_partition_is_felt_by_its_sides_alone_and_heals(testbed):
+def test_partition_affects_only_its_sides_and_can_be_healed(testbed):
     one, two, three = testbed.sites
     told = testbed.cli("partition", "site1|site2,site3")
     assert told["cuts"] == [["site1", "site2"], ["site1", "site3"]]
@@ -145,7 +145,7 @@ def test_a_slow_link_is_slow_both_ways_and_others_are_not(testbed):
     assert rtt_ms(one, two) < 100
 
 
-def test_a_slow_link_carries_bulk_whole(testbed):
+def test_slow_link_transfers_bulk_data_intact(testbed):
     one, two, _ = testbed.sites
     testbed.cli("slow", "site1-site2", "20")
     file = two.home / "bulk"
@@ -210,7 +210,7 @@ def test_a_killed_site_finds_its_containers_again_and_a_killed_machine_starts_an
     two.cli("shutdown", deployment, check=False)
 
 
-def test_refusals_say_what_would_be_right(testbed, tmp_path):
+def test_invalid_testbed_commands_are_refused_with_hints(testbed, tmp_path):
     for args, says in (
         (("up",), "a test-bed is up"),
         (("partition", "site1|site9"), "no site 'site9'"),
@@ -228,7 +228,7 @@ def test_refusals_say_what_would_be_right(testbed, tmp_path):
     assert testbed.run("up", "--nodes", "0").returncode == 2
 
 
-def test_what_is_missing_is_said_in_words():
+def test_missing_prerequisite_is_named():
     require("root")
     script = (
         "import os\n"

@@ -57,7 +57,7 @@ def held(sites: tuple[BedSite, ...], of: BedSite, state: str) -> bool:
     return all(listed(site)[of.did]["state"] == state for site in sites)
 
 
-def test_each_lists_the_others_alive_though_it_was_told_of_one(bed):
+def test_sites_discover_each_other_from_one_bootstrap_address(bed):
     for site in bed.sites:
         others = {other.did for other in bed.sites} - {site.did}
         wait_for(functools.partial(sees, site, others), timeout_s=30, what=f"{site.name} to see everybody")
@@ -71,7 +71,7 @@ def test_each_lists_the_others_alive_though_it_was_told_of_one(bed):
         assert {one["Meaning"] for one in score.values()} == {"it takes part"}
 
 
-def test_an_answer_knows_the_address_from_which_it_came(bed):
+def test_reply_records_its_source_address(bed):
     """The firewall opens a deployment's ports on other sites only at such addresses."""
     one, two, _ = bed.sites
     wanted = [(one.address,), (two.address,)]
@@ -87,7 +87,7 @@ def test_an_answer_knows_the_address_from_which_it_came(bed):
     assert sources() == wanted
 
 
-def test_they_answer_each_other_and_run_work_for_each_other(bed, tmp_path: Path):
+def test_sites_answer_each_other_and_run_work_for_each_other(bed, tmp_path: Path):
     one, _, three = bed.sites
     assert one.json("peers", "ping", three.did)["RTT"] > 0
     assert one.json("actor", "cmd", "/public/status", "--dest", three.did)["Status"] == "OK"
@@ -97,7 +97,7 @@ def test_they_answer_each_other_and_run_work_for_each_other(bed, tmp_path: Path)
     shut(one, key)
 
 
-def test_who_met_through_a_common_site_work_for_each_other_and_who_is_ended_stays_out(bed, tmp_path: Path):
+def test_sites_introduced_by_a_third_cooperate_and_a_removed_site_stays_out(bed, tmp_path: Path):
     one, two, three = bed.sites
     ended_and_invited_again(two, three, one, tmp_path)
 
@@ -117,7 +117,7 @@ def test_a_request_for_bids_goes_by_gossip(bed, tmp_path: Path):
     shut(one, key)
 
 
-def test_one_that_dies_is_suspected_then_gone_and_back_soon_after_its_start(bed):
+def test_killed_site_is_suspected_then_gone_and_rejoins_after_its_start(bed):
     one, two, three = bed.sites
     bed.cli("kill", two.name)
     wait_for(lambda: held((one, three), two, "gone"), timeout_s=60, what="its end", every_s=0.3)
@@ -146,7 +146,7 @@ def relay(site: BedSite, other: BedSite) -> str:
     return str(listed(site)[other.did]["relay"])
 
 
-def test_two_that_cannot_reach_each_other_go_through_the_third(bed):
+def test_two_disconnected_sites_communicate_through_the_third(bed):
     one, two, three = bed.sites
     bed.cli("partition", "site2|site3")
     for here, there in ((two, three), (three, two)):
@@ -194,7 +194,7 @@ def taken_in(site: BedSite, before: int) -> bool:
     return on_the_topic(site).get("accept", 0) > before
 
 
-def test_what_is_revoked_is_told_by_gossip(bed):
+def test_revocation_spreads_by_gossip(bed):
     one, two, three = bed.sites
     before = {site.name: on_the_topic(site).get("accept", 0) for site in (two, three)}
     key = revoked_by(one)
@@ -204,7 +204,7 @@ def test_what_is_revoked_is_told_by_gossip(bed):
         wait_for(came, timeout_s=60, what="the message on the topic", every_s=0.3)
 
 
-def test_what_is_revoked_during_a_partition_is_known_on_the_other_side_once_it_heals(bed):
+def test_revocation_during_a_partition_spreads_once_it_heals(bed):
     one, two, three = bed.sites
     bed.cli("partition", "site1|site2,site3")
     wait_for(lambda: held((two, three), one, "gone"), timeout_s=60, what="the loss of site1", every_s=0.3)
@@ -223,7 +223,7 @@ def test_what_is_revoked_during_a_partition_is_known_on_the_other_side_once_it_h
     print(f"learned {time.monotonic() - began:.1f} s after the partition")
 
 
-def test_who_was_down_learns_of_what_was_revoked_with_its_first_hello(bed):
+def test_restarted_site_learns_missed_revocations_at_its_first_hello(bed):
     one, _, three = bed.sites
     bed.cli("kill", three.name)
     key = revoked_by(one)
@@ -234,7 +234,7 @@ def test_who_was_down_learns_of_what_was_revoked_with_its_first_hello(bed):
     wait_for(lambda: held((one,), three, "alive"), timeout_s=60, what="its return", every_s=0.3)
 
 
-def test_nothing_went_wrong_without_being_said(bed):
+def test_no_site_logged_a_traceback(bed):
     for site in bed.sites:
         for log in (site.home / "log").glob("*.log"):
             assert "Traceback" not in log.read_text(errors="replace"), log

@@ -13,7 +13,7 @@ from tests.unit.deployments.storage.transfer.test_copying import Place
 from tests.unit.deployments.storage.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
 
 
-def test_the_programs_run_in_containers_and_keep_the_owners(
+def test_unprivileged_site_copies_volumes_through_containers_and_keeps_owners(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client().close()

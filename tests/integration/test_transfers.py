@@ -46,7 +46,7 @@ def awaited(person: Person, key: int, **wanted: Any) -> dict[str, Any]:
     return wait_for(reached, what=f"a transfer with {wanted}", timeout_s=240)  # type: ignore[return-value]
 
 
-def test_a_volume_goes_to_a_provider_from_there_to_another_and_home_again(idle: Bed, tmp_path: Path) -> None:
+def test_volume_is_copied_to_a_provider_then_to_another_and_back(idle: Bed, tmp_path: Path) -> None:
     here, there, third = idle.sites
     fay, gus = (Person.added(here, name, tmp_path) for name in ("fay", "gus"))
     fay.writes("trip", here)

@@ -51,7 +51,7 @@ def _metered(site, key):
 
 
 @pytest.mark.parametrize(("orchestrator", "provider"), [(0, 1), (1, 0)])
-def test_each_runs_what_the_other_places(
+def test_each_release_runs_work_placed_by_the_other(
     bed: Bed, release: str, tmp_path: Path, orchestrator: int, provider: int
 ) -> None:
     here, there = bed.sites[orchestrator], bed.sites[provider]
@@ -82,7 +82,7 @@ def test_each_runs_what_the_other_places(
     assert ("urn:dms:problem:earlier_release" in closed.stdout) is (release in BEFORE_0_3)
 
 
-def test_an_update_goes_back_and_replaces_a_whole_part_only_before_release_0_3(
+def test_update_rolls_back_and_replaces_a_whole_part_only_before_release_0_3(
     bed: Bed, release: str, tmp_path: Path
 ) -> None:
     here, there = bed.sites
@@ -108,7 +108,9 @@ def test_an_update_goes_back_and_replaces_a_whole_part_only_before_release_0_3(
     wait_for(lambda: not lines(there), what="an empty ledger", timeout_s=60)
 
 
-def test_only_what_the_earlier_release_knows_runs_there(bed: Bed, release: str, tmp_path: Path) -> None:
+def test_earlier_release_gets_only_work_with_features_that_it_supports(
+    bed: Bed, release: str, tmp_path: Path
+) -> None:
     here, there = bed.sites
     tree = {
         "allocations": {"web": WEB | {"execution": WEB["execution"] | {"pull_policy": "never"}}},
@@ -197,7 +199,7 @@ def test_an_ensemble_runs_over_both_releases_without_routers_and_only_this_one_h
 
 
 @only_with(V0_2, SOAK_0_1)
-def test_the_earlier_release_gets_no_work_that_asks_for_no_way_out(bed: Bed, tmp_path: Path) -> None:
+def test_earlier_release_gets_no_work_that_restricts_egress(bed: Bed, tmp_path: Path) -> None:
     here, there = bed.sites
     nodes = {"one": {"allocations": ["web"], "peer": peer_of(there)}}
     found = plan(here, written(tmp_path, {"egress": "none", "allocations": {"web": WEB}, "nodes": nodes}))
@@ -205,7 +207,7 @@ def test_the_earlier_release_gets_no_work_that_asks_for_no_way_out(bed: Bed, tmp
     assert "egress needs release 0.3.0" in json.dumps(found)
 
 
-def test_an_ended_site_is_served_no_longer(bed: Bed, tmp_path: Path) -> None:
+def test_removed_site_can_no_longer_place_work(bed: Bed, tmp_path: Path) -> None:
     here, there = bed.sites
     here.cli("peers", "end", there.did)
     assert refused(there, here) and not plan(there, pinned(here, tmp_path))["placeable"]

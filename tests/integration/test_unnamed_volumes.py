@@ -126,7 +126,7 @@ def test_a_volume_outlives_attempts_a_stop_and_a_new_version(shop: Shop) -> None
     assert Volume.objects.filter(delete_wanted=True).count() == 2
 
 
-def test_what_is_written_there_counts_for_the_disk_limit(shop: Shop) -> None:
+def test_unnamed_volume_counts_toward_the_disk_limit(shop: Shop) -> None:
     small = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "4MiB"}}
     deployment = shop.deploy(resources=small)
     shop.sh(deployment, "dd if=/dev/zero of=/db/large bs=1M count=6")
@@ -138,7 +138,7 @@ def test_what_is_written_there_counts_for_the_disk_limit(shop: Shop) -> None:
     assert ended.reason == "disk_limit" and f"the volume {volume.name} (/db)" in ended.detail
 
 
-def test_deployments_that_run_at_once_have_one_each(shop: Shop) -> None:
+def test_concurrent_deployments_get_separate_unnamed_volumes(shop: Shop) -> None:
     first, second = shop.submit(), shop.submit()
     for deployment, word in ((first, "first"), (second, "second")):
         shop.sh(shop.reaches(deployment, states.RUNNING), f"echo {word} >> /db/rows")
@@ -154,7 +154,7 @@ def test_deployments_that_run_at_once_have_one_each(shop: Shop) -> None:
     assert f"shop ({third.pk[:8]}) has not ended, and has its volume" in row(second, "db").detail
 
 
-def test_a_named_volume_inside_keeps_its_files_and_one_at_the_same_place_counts_alone(shop: Shop) -> None:
+def test_nested_named_volume_keeps_its_files_and_one_at_the_same_path_replaces_it(shop: Shop) -> None:
     before = shop.deploy(execution={"image": REFERENCE}, volumes=["data:/db/sub"])
     shop.sh(before, "echo mine > /db/sub/own")
     inside = shop.deploy(volumes=["data:/db/sub"], replace=True)
@@ -165,7 +165,7 @@ def test_a_named_volume_inside_keeps_its_files_and_one_at_the_same_place_counts_
 
 
 @pytest.mark.parametrize("then", ["restart", "replace"])
-def test_a_container_of_the_release_before_hands_the_engines_volume_over(
+def test_anonymous_volume_of_an_earlier_release_is_migrated(
     shop: Shop, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch, then: str
 ) -> None:
     with monkeypatch.context() as earlier:
@@ -186,7 +186,7 @@ def test_a_container_of_the_release_before_hands_the_engines_volume_over(
     assert len(docker_client.containers.list(all=True, filters={"ancestor": shop.image})) == 1
 
 
-def test_the_engines_volume_stays_if_it_cannot_be_handed_over(
+def test_anonymous_volume_is_kept_if_it_cannot_be_migrated(
     shop: Shop, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as earlier:

@@ -201,7 +201,7 @@ def test_the_emulator_stays_within_its_memory_when_the_guest_reboots(vm_rig: VmR
             vm_rig.vm.open_terminal(name, ExecCommand(argv=("reboot", "-f")))
 
 
-def test_the_probe_of_kvm_says_whether_a_system_boots(guest_files: Path) -> None:
+def test_kvm_probe_agrees_with_whether_a_guest_boots(guest_files: Path) -> None:
     """Some devices open and make guests that get nowhere; there, QEMU waits without a word."""
     require("kvm")
     line = [

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.timeout(600)
 BOOT = "cat /proc/sys/kernel/random/boot_id"
 
 
-def test_the_example_on_another_site(idle: Bed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_example_vm_runs_on_another_site(idle: Bed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     require("qemu")
     guest.bootable(guest.make(tmp_path))
     monkeypatch.setenv("SSH_KEY", guest.new_key(tmp_path))

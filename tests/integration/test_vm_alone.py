@@ -22,7 +22,7 @@ from workers.executors.vm.sandboxed_executor import SandboxedVmExecutor, has_san
 
 
 @pytest.mark.parametrize("kept", [False, True], ids=["its own disk", "a volume"])
-def test_a_guest_without_docker(tmp_path: Path, kept: bool) -> None:
+def test_vm_boots_and_runs_commands_without_docker(tmp_path: Path, kept: bool) -> None:
     require("qemu")
     require("cgroup")
     require("bwrap")

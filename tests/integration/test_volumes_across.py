@@ -22,7 +22,7 @@ def two_people_stay_apart(here: BedSite, there: BedSite, folder: Path) -> tuple[
     return ann, ben
 
 
-def test_two_people_have_their_own_volumes_at_a_provider(idle: Bed, tmp_path: Path) -> None:
+def test_two_users_have_separate_volumes_at_a_provider(idle: Bed, tmp_path: Path) -> None:
     here, there, _ = idle.sites
     ann, ben = two_people_stay_apart(here, there, tmp_path)
     wait_for(lambda: ann.volumes()["work"]["used_bytes"], what="its size", timeout_s=90)

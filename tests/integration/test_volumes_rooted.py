@@ -13,7 +13,7 @@ from workers.executors.docker import browse, folders
 MIB = 1 << 20
 
 
-def test_a_containers_root_measures_and_deletes(tmp_path: Path) -> None:
+def test_root_owned_volume_is_measured_and_deleted_through_a_container(tmp_path: Path) -> None:
     require("docker")
     volume = tmp_path / uuid.uuid4().hex
     (volume / "data").mkdir(parents=True)

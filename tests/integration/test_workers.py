@@ -102,7 +102,7 @@ def test_each_machine_has_a_key_of_its_own_and_measures_itself(site: Machines) -
         assert not (one.home / "db" / "dms.sqlite3").exists()
 
 
-def test_a_container_runs_on_each_when_named_and_is_looked_after_from_the_host(site: Machines) -> None:
+def test_container_runs_on_each_named_machine_and_is_managed_from_the_host(site: Machines) -> None:
     for node in ("two", "three"):
         made = deployed(site, f"box-{node}", node)
         row = allocation(site, made["id"])
@@ -121,7 +121,7 @@ def test_a_container_runs_on_each_when_named_and_is_looked_after_from_the_host(s
         assert site.host.json("resources", "--node", node)["allocated"]["ram_bytes"] == 0
 
 
-def test_room_on_a_further_machine_is_offered_to_the_queue_at_once(site: Machines) -> None:
+def test_freed_capacity_on_a_worker_is_offered_to_the_queue_at_once(site: Machines) -> None:
     large = {"resources": {"cpu": {"cores": 0.9}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}}
     peer = site.node("two")["peer_id"]
     first = site.host.json("deploy", "-f", "-", "--wait", stdin=service("first", peer, "process", **large))[
@@ -197,7 +197,7 @@ def samples(site: Machines, key: str) -> list[Any]:
     return list(answer.json()["items"])
 
 
-def test_a_killed_worker_is_lost_and_right_after_its_return(site: Machines) -> None:
+def test_killed_worker_is_marked_lost_and_is_consistent_after_its_return(site: Machines) -> None:
     made = deployed(site, "goes-on", "two", "process")
     site.kill("two")
     killed_at = datetime.now(UTC)
@@ -224,7 +224,7 @@ def test_a_killed_worker_is_lost_and_right_after_its_return(site: Machines) -> N
     site.host.cli("shutdown", made["id"], "--wait")
 
 
-def test_what_ended_while_its_node_was_lost_is_noted_at_its_return(site: Machines) -> None:
+def test_exit_during_a_node_outage_is_recorded_at_its_return(site: Machines) -> None:
     made = deployed(site, "ends", "two")
     site.kill("two")
     site.reached("two", "node lost", timeout_s=60)
@@ -246,14 +246,14 @@ def remove_containers(allocation_id: str) -> None:
     engine.close()
 
 
-def test_who_stops_is_offline_and_comes_back(site: Machines) -> None:
+def test_stopped_worker_is_offline_and_comes_back(site: Machines) -> None:
     site.workers["three"].cli("down")
     assert site.node("three")["state"] == "offline"
     site.workers["three"].cli("worker", "--detach")
     site.reached("three", "ready")
 
 
-def test_another_release_is_refused_politely(site: Machines) -> None:
+def test_worker_of_another_release_is_refused_with_both_versions(site: Machines) -> None:
     release = site.node("two")["release"]
     host = next(
         node for node in site.host.json("get", "nodes")["items"] if node["name"] not in ("two", "three")
@@ -287,7 +287,7 @@ def test_an_invitation_is_used_once_and_no_home_is_two_nodes(site: Machines) -> 
     assert "runs in" in own.stderr
 
 
-def test_a_machine_leaves(site: Machines) -> None:
+def test_worker_can_leave_only_when_it_holds_no_resources(site: Machines) -> None:
     made = deployed(site, "stays", "three", "process")
     busy = site.workers["three"].cli("worker", "leave", check=False)
     assert busy.returncode == 1

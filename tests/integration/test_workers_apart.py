@@ -300,9 +300,7 @@ def moment(text: str) -> datetime:
     return datetime.fromisoformat(re.sub(r"\.(\d{6})\d*Z$", r".\1+00:00", text))
 
 
-def test_a_machine_that_is_cut_off_ends_what_is_placed_anew_before_that_begins(
-    bed: Bed, window: Visitor
-) -> None:
+def test_cut_off_machine_stops_its_work_before_the_replacement_starts(bed: Bed, window: Visitor) -> None:
     key, machine, free = moving(bed, window)
     rest = [one.name for one in (*bed.sites, *bed.workers) if one.name != machine.name]
     (first,) = containers(machine, key)
@@ -327,9 +325,7 @@ def test_a_machine_that_is_cut_off_ends_what_is_placed_anew_before_that_begins(
     assert ledger(bed, machine.name) == 0
 
 
-def test_a_machine_whose_worker_was_killed_removes_what_was_placed_anew_before_it_is_back(
-    bed: Bed, window: Visitor
-) -> None:
+def test_killed_worker_removes_reassigned_work_before_it_rejoins(bed: Bed, window: Visitor) -> None:
     key, machine, free = moving(bed, window)
     page = window.open(f"/deployments/{key}/details/")
     bed.cli("kill", machine.name)
@@ -372,7 +368,7 @@ def test_a_further_machine_gets_secrets_from_its_site_and_through_it_from_anothe
     assert files_holding(value, *(one.home for one in (*bed.sites, *bed.workers))) == []
 
 
-def test_another_site_places_anew_what_a_lost_machine_of_this_one_had(bed: Bed, window: Visitor) -> None:
+def test_another_site_reschedules_the_work_of_a_lost_machine_of_this_site(bed: Bed, window: Visitor) -> None:
     for worker in bed.workers:
         if not node_of(bed, worker.name)["onboarded"]:
             onboard(window, worker.name)
@@ -405,7 +401,7 @@ def test_a_shutdown_does_not_wait_for_a_machine_that_is_lost(bed: Bed, window: V
     assert containers(machine, key, running=False) == []
 
 
-def test_nobody_on_this_machine_gets_at_rows_or_messages_without_the_password(bed: Bed) -> None:
+def test_database_and_broker_require_a_password_even_locally(bed: Bed) -> None:
     address = bed.sites[0].address
     assert httpx.get(f"{bed.sites[0].url}/livez", timeout=60, trust_env=False).status_code == 200
     asked = (

@@ -115,7 +115,7 @@ def test_no_write_of_threads_and_processes_is_lost(home: Path) -> None:
     assert value(wrapper(database(home))) == 600
 
 
-def test_a_reader_never_waits_and_a_writer_says_why_it_gave_up(home: Path) -> None:
+def test_reader_never_waits_and_a_timed_out_writer_reports_the_lock(home: Path) -> None:
     holder = process(home, "hold")
     assert holder.stdout is not None
     assert holder.stdout.readline() == "held\n"
@@ -145,14 +145,14 @@ def test_a_killed_writer_blocks_nobody(home: Path) -> None:
     assert value(connection) == 1
 
 
-def test_a_thread_that_gives_up_names_the_other_threads(home: Path) -> None:
+def test_gate_timeout_names_the_thread_that_holds_the_gate(home: Path) -> None:
     holder, waiter = wrapper(database(home)), wrapper(database(home), timeout_s=0.1)
     with Block(holder), waiter.cursor() as cursor, pytest.raises(OperationalError, match="other threads"):
         cursor.execute("UPDATE counter SET value = 9")
     add(waiter, 1)
 
 
-def test_nested_and_failed_blocks_give_the_gate_back_once(home: Path) -> None:
+def test_nested_and_failed_blocks_release_the_gate_once(home: Path) -> None:
     connection, other = wrapper(database(home)), wrapper(database(home), timeout_s=0.1)
     with pytest.raises(ZeroDivisionError), Block(connection):
         sid = connection.savepoint()
@@ -166,14 +166,14 @@ def test_nested_and_failed_blocks_give_the_gate_back_once(home: Path) -> None:
     assert value(connection) == 1
 
 
-def test_a_closed_connection_gives_the_gate_back(home: Path) -> None:
+def test_closed_connection_releases_the_gate(home: Path) -> None:
     connection, other = wrapper(database(home)), wrapper(database(home), timeout_s=0.1)
     connection.set_autocommit(False, force_begin_transaction_with_broken_autocommit=True)
     connection.close()
     add(other, 1)
 
 
-def test_a_thread_that_ends_in_a_transaction_gives_the_gate_back(home: Path) -> None:
+def test_thread_that_ends_in_a_transaction_releases_the_gate(home: Path) -> None:
     def work() -> None:
         connection = wrapper(database(home))
         connection.set_autocommit(False, force_begin_transaction_with_broken_autocommit=True)
@@ -294,7 +294,7 @@ def test_processes_share_by_time_and_not_by_number_of_writes(
     assert not taken(tmp_path / "x.gate")
 
 
-def test_giving_up_leaves_the_turnstile_in_order() -> None:
+def test_turnstile_stays_usable_after_a_timeout() -> None:
     turnstile = FairLock()
     assert turnstile.acquire(1.0)
     assert not turnstile.acquire(0.01)
@@ -302,7 +302,7 @@ def test_giving_up_leaves_the_turnstile_in_order() -> None:
     assert turnstile.acquire(0.01)
 
 
-def test_who_is_interrupted_while_waiting_leaves_the_turnstile_in_order() -> None:
+def test_turnstile_stays_usable_after_an_interrupted_wait() -> None:
     turnstile = FairLock()
     assert turnstile.acquire(1.0)
 
@@ -326,7 +326,7 @@ def test_who_is_interrupted_while_waiting_leaves_the_turnstile_in_order() -> Non
     assert turnstile.acquire(0.01)
 
 
-def test_atomic_of_django_uses_it(home: Path) -> None:
+def test_django_atomic_uses_the_write_gate(home: Path) -> None:
     done = process(home, "count", "1")
     assert done.wait(timeout=60) == 0
     assert value(wrapper(database(home))) == 1

@@ -129,7 +129,7 @@ WRITE: dict[
 
 
 @pytest.mark.parametrize("kind", WRITE)
-def test_go_writes_what_we_wrote(go: Speak, kind: str) -> None:
+def test_go_reserializes_our_json_to_identical_bytes(go: Speak, kind: str) -> None:
     make, parse, write = WRITE[kind]
     rng = random.Random(f"ours {kind}")
     values = [make(rng) for _ in range(COUNT)]
@@ -140,7 +140,7 @@ def test_go_writes_what_we_wrote(go: Speak, kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", WRITE)
-def test_we_write_what_go_wrote(go: Speak, kind: str) -> None:
+def test_python_reserializes_go_json_to_identical_bytes(go: Speak, kind: str) -> None:
     _, parse, write = WRITE[kind]
     seeds = [(f"make-{kind}", str(seed).encode()) for seed in range(COUNT)]
     for theirs in go(seeds):
@@ -148,7 +148,7 @@ def test_we_write_what_go_wrote(go: Speak, kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", WRITE)
-def test_the_json_value_is_the_text(kind: str) -> None:
+def test_document_form_serializes_to_the_same_bytes(kind: str) -> None:
     make, _, write = WRITE[kind]
     rng = random.Random(f"document {kind}")
     for _ in range(500):
@@ -156,7 +156,7 @@ def test_the_json_value_is_the_text(kind: str) -> None:
         assert dumpb(value.document()) == write(value)  # type: ignore[attr-defined]
 
 
-def test_go_strings_that_are_no_text(go: Speak) -> None:
+def test_invalid_utf8_strings_are_quoted_as_in_go(go: Speak) -> None:
     rng = random.Random("bytes")
     hostile = [
         b"\xff",
@@ -172,7 +172,7 @@ def test_go_strings_that_are_no_text(go: Speak) -> None:
         assert quote(data.decode("utf-8", "surrogateescape")).encode() == theirs
 
 
-def test_reading_halves_of_surrogate_pairs(go: Speak) -> None:
+def test_lone_surrogates_are_read_as_in_go(go: Speak) -> None:
     """Lone surrogates become U+FFFD, each as often as in Go, so that a signature covers the same bytes."""
     rng = random.Random("broken")
     escapes = [
@@ -194,7 +194,7 @@ def test_reading_halves_of_surrogate_pairs(go: Speak) -> None:
         assert Envelope.parse(body).to_json() == theirs
 
 
-def test_member_names_in_any_case(go: Speak) -> None:
+def test_field_names_are_matched_case_insensitively_as_in_go(go: Speak) -> None:
     rng = random.Random("case")
     bodies = []
     for _ in range(500):

@@ -128,7 +128,7 @@ def envelope(**changes: Any) -> Envelope:
     ).sign(STRANGER)
 
 
-def test_it_connects_identifies_and_pings(js: Js, site: Site) -> None:
+def test_js_libp2p_connects_identifies_and_pings(js: Js, site: Site) -> None:
     address = addresses(site)[0]
     js.do("dial", address=address)
     wait_for(lambda: [one for one in js.events if one["event"] == "identified"], what="identify")
@@ -144,7 +144,7 @@ def test_it_connects_identifies_and_pings(js: Js, site: Site) -> None:
     assert js.do("ping", address=address)["ms"] < 1000
 
 
-def test_it_hears_our_hello(js: Js, site: Site) -> None:
+def test_js_libp2p_receives_the_hello_broadcast(js: Js, site: Site) -> None:
     js.do("dial", address=addresses(site)[0])
     js.do("subscribe", topic=HELLO)
     wait_for(lambda: js.messages(), timeout_s=30, what="a hello")
@@ -156,7 +156,7 @@ def test_it_hears_our_hello(js: Js, site: Site) -> None:
     assert payload["Record"]["addresses"]
 
 
-def test_what_it_publishes_is_relayed_and_what_is_forged_costs_it(js: Js, site: Site, other: Running) -> None:
+def test_js_gossip_is_relayed_and_forged_messages_lower_its_score(js: Js, site: Site, other: Running) -> None:
     js.do("dial", address=addresses(site)[0])
     js.do("subscribe", topic=HELLO)
     peer = site.document["peer_id"]

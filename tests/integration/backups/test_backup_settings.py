@@ -64,7 +64,7 @@ def test_a_repository_that_exists_needs_its_key(people, tmp_path):
         ),
     ],
 )
-def test_a_fault_is_shown_at_its_field_and_no_secret_comes_back(people, fields, said):
+def test_error_is_shown_at_its_field_without_echoing_secrets(people, fields, said):
     answer = save(
         people, **{name: value.replace("hidden", "not-for-pages") for name, value in fields.items()}
     )
@@ -78,7 +78,7 @@ def test_another_server_does_not_get_the_stored_credentials(people):
     assert "needs an access key" in save(people, address="s3:http://127.0.0.1:10/b").text
 
 
-def test_the_times_change_while_the_server_is_down(people):
+def test_schedule_can_be_changed_while_the_backup_server_is_down(people):
     row = stored(RepositoryLocation("s3:http://127.0.0.1:9/b", KEY, "access", "secret"))
     assert save(people, address=row.address, schedule="every 6h", keep_daily=3).status_code == 302
     row.refresh_from_db()
@@ -87,7 +87,7 @@ def test_the_times_change_while_the_server_is_down(people):
     assert BackupRepository.objects.get().backup_at is None
 
 
-def test_ending_the_backups_waits_for_a_run_and_forgets_the_snapshots(people):
+def test_removing_the_repository_is_refused_during_a_run_and_forgets_the_snapshots(people):
     def remove():
         invoke(identity=people.identity("alice"), path="/dms/backup/remove", payload={}, source="web")
 

@@ -98,7 +98,7 @@ def test_service_with_pause_needs_no_dump_while_all_its_files_are_saved(site):
     assert list(map(str, find_missing_dumps(list_volumes_to_back_up()))) == ["db of shop"]
 
 
-def test_recovery_takes_left_out_files_only_while_no_dump_is_newer(site):
+def test_recovery_uses_excluded_database_files_only_if_no_dump_is_newer(site):
     stop(run_database(site))
     add_snapshot("dump", days_ago=3)
     files = add_snapshot("data", days_ago=2, incomplete="no dump")
@@ -115,7 +115,7 @@ def test_keep_rules_spare_the_last_complete_backup(site):
     assert expire_snapshots(rules, [], now=timezone.now()) == ["dump7", "dump9"]
 
 
-def test_owner_hears_when_the_machine_of_a_sleeper_is_switched_off(site):
+def test_owner_is_notified_when_the_machine_of_a_sleeping_service_is_off(site):
     fall_asleep(run_database(site))
     Node.objects.update(left_at=timezone.now())
     report_unsavable_volumes()

@@ -55,7 +55,7 @@ def state(container: Container) -> str:
     return str(container.status)
 
 
-def test_a_pause_lasts_until_its_input_ends_and_health_checks_learn_of_it(
+def test_pause_lasts_until_stdin_closes_and_is_visible_to_health_checks(
     container: Container, tmp_path: Path
 ) -> None:
     began, pause = time.time(), BackupPause(Engine(), str(container.id), tmp_path, "x-1")
@@ -69,7 +69,7 @@ def test_a_pause_lasts_until_its_input_ends_and_health_checks_learn_of_it(
     assert was_paused_since(tmp_path, "x-1", began) and not was_paused_since(tmp_path, "x-1", time.time() + 1)
 
 
-def test_a_pause_that_nobody_ends_runs_out_and_says_so(
+def test_unreleased_pause_times_out_with_an_error(
     container: Container, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(backup_pause, "NUMBERS", replace(NUMBERS, backup_pause_s=0.1))
@@ -104,7 +104,7 @@ def test_a_pause_ends_although_commands_start_all_the_time(rig: Rig) -> None:
     assert not list(rig.home.glob("run/execs/*"))
 
 
-def test_a_command_that_nobody_starts_does_not_prevent_a_pause(
+def test_created_but_unstarted_exec_does_not_prevent_a_pause(
     container: Container, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(exec_lock, "START_MAX_S", 0.1)

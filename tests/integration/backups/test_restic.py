@@ -40,7 +40,7 @@ def saved(restic):
     return restic.backup(folder, TAGS)
 
 
-def test_a_folder_comes_back_with_its_mode(restic, saved, tmp_path):
+def test_folder_is_restored_with_its_mode(restic, saved, tmp_path):
     assert (saved.root, saved.files, saved.size_bytes, saved.unread) == ("-data", 2, (1 << 20) + 5, ())
     restic.restore(saved.id, tmp_path, verify=True)
     assert (tmp_path / "-data" / "note").read_text() == "hello"
@@ -53,7 +53,7 @@ def test_a_snapshot_is_listed_with_its_tags_and_files(restic, saved):
     assert [one.path for one in restic.ls(saved.id, "/-data")] == ["/-data", "/-data/inner", "/-data/note"]
 
 
-def test_a_wrong_key_and_a_missing_repository_are_told_apart(restic, tmp_path):
+def test_wrong_key_and_missing_repository_have_distinct_errors(restic, tmp_path):
     codes = []
     for location in (
         RepositoryLocation(restic.location.address, "another"),
@@ -73,7 +73,7 @@ def reading(restic, saved):
     return chunks, process
 
 
-def test_a_worker_that_stops_ends_restic_whose_command_line_has_no_key(restic, saved):
+def test_worker_stop_ends_restic_and_the_key_is_not_in_its_arguments(restic, saved):
     chunks, process = reading(restic, saved)
     assert "the key" not in " ".join(process.cmdline())
     stopping.STOPPING.set()
@@ -96,9 +96,7 @@ def test_the_lock_of_a_killed_restic_is_removed(restic, saved):
     assert not list(locks.iterdir())
 
 
-def test_a_lock_that_this_site_has_not_taken_stays_although_it_has_the_same_host_name(
-    restic, saved, monkeypatch
-):
+def test_foreign_lock_with_the_same_host_name_is_kept(restic, saved, monkeypatch):
     """Another machine of that name cannot be told from a process here that has ended."""
     other = replace(restic, folder=restic.folder.parent / "another machine")
     chunks, process = reading(other, saved)

@@ -19,7 +19,7 @@ def refused(location, **changes):
     return caught.value.code
 
 
-def test_s3_tells_wrong_credentials_from_a_server_that_is_down(tmp_path):
+def test_s3_distinguishes_wrong_credentials_from_an_unreachable_server(tmp_path):
     with s3_server(tmp_path) as address:
         location = RepositoryLocation(address, KEY, *S3_KEYS.values())
         assert refused(location, secret_key="another secret") == "repository_denied"
@@ -27,7 +27,7 @@ def test_s3_tells_wrong_credentials_from_a_server_that_is_down(tmp_path):
     assert refused(location) == "repository_unreachable"
 
 
-def test_sftp_believes_only_the_given_host_key(tmp_path):
+def test_sftp_trusts_only_the_configured_host_key(tmp_path):
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", tmp_path / "other"], check=True)
     with sftp_server(tmp_path / "server") as (address, key, host_key):
         location = RepositoryLocation(address, KEY, ssh_key=key.read_text(), host_key=host_key)

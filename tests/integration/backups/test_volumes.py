@@ -80,7 +80,7 @@ def noted(site: Place, name: str) -> int:
 
 
 @pytest.mark.parametrize("root", [True, False])
-def test_a_volume_comes_back_in_place_with_its_owners_links_and_odd_names(
+def test_volume_is_restored_in_place_with_owners_links_and_unusual_names(
     site: Place, root: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(owners, "is_root", lambda: root and os.geteuid() == 0)
@@ -97,7 +97,7 @@ def test_a_volume_comes_back_in_place_with_its_owners_links_and_odd_names(
 
 
 @pytest.mark.parametrize(("saves", "restores"), [(True, True), (False, False), (False, True), (True, False)])
-def test_a_lost_machine_gets_its_volumes_back_with_or_without_root(
+def test_volumes_of_a_lost_machine_are_restored_with_or_without_root(
     site: Place, saves: bool, restores: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(owners, "is_root", lambda: saves and os.geteuid() == 0)
@@ -113,7 +113,7 @@ def test_a_lost_machine_gets_its_volumes_back_with_or_without_root(
     assert [one.name for one in (tmp_path / "new").iterdir()] == ["data"]
 
 
-def test_a_deleted_volume_is_listed_and_comes_back_and_its_mirror_goes(
+def test_deleted_volume_can_be_restored_and_its_mirror_is_removed(
     site: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshots, "can_create_mount_view", lambda: False)
@@ -131,7 +131,7 @@ def test_a_deleted_volume_is_listed_and_comes_back_and_its_mirror_goes(
 
 
 @pytest.mark.parametrize("root", [True, False])
-def test_one_file_comes_back_with_its_owner_and_replaces_nothing_unasked(
+def test_single_file_is_restored_with_its_owner_and_overwrites_only_on_request(
     site: Place, root: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(owners, "is_root", lambda: root and os.geteuid() == 0)
@@ -199,7 +199,7 @@ def test_a_restore_does_not_replace_a_volume_that_was_used_after_it_was_asked_fo
     assert (transfer.state, transfer.reason) == ("failed", "a deployment has mounted data meanwhile")
 
 
-def test_its_owner_or_all_its_services_leave_a_volume_out(site: Place) -> None:
+def test_volume_is_excluded_by_its_owner_or_by_all_its_services(site: Place) -> None:
     for name in ("cache", "shared", "scratch", "lost"):
         site.volume(name)
     first = world.allocation("service", volumes=["cache:/cache", "shared:/shared"])
@@ -217,7 +217,7 @@ def test_its_owner_or_all_its_services_leave_a_volume_out(site: Place) -> None:
     refused("not_saved", site, "backup", Name="lost")
 
 
-def test_a_volume_that_fails_says_why_and_keeps_no_other_from_its_backup(site: Place) -> None:
+def test_failing_volume_reports_its_error_and_does_not_block_other_backups(site: Place) -> None:
     volumes = [site.volume(name) for name in ("first", "second")]
     shutil.rmtree(site.folder("first"))
     first, second = back_up_volumes(volumes, reason="schedule")
@@ -237,7 +237,7 @@ def test_restic_gets_a_view_in_which_no_link_leads_out_of_the_volume(tmp_path: P
     assert done.returncode == 1 and not done.stdout
 
 
-def test_a_restore_under_a_new_name_goes_on_with_its_half_made_copy(site: Place) -> None:
+def test_restore_under_a_new_name_resumes_its_partial_copy(site: Place) -> None:
     site.volume("data", "precious")
     transfer = Transfer.objects.get(pk=site.ask("restore", Backup=saved(site, "data"), As="back")["ID"])
     progress.open_transfer_copy(
@@ -261,7 +261,7 @@ def test_a_sparse_file_needs_and_takes_no_more_disk_than_before(site: Place, tmp
         assert (folder / "disk").stat().st_blocks * 512 < MIB
 
 
-def test_a_deleted_volume_does_not_come_back_unasked_beside_its_copy(site: Place) -> None:
+def test_deleted_volume_is_not_restored_beside_its_copy_without_a_target(site: Place) -> None:
     number = noted(site, "data")
     Volume.objects.update(node=world.make_node())
     Snapshot.objects.update(volume=None)
@@ -271,7 +271,7 @@ def test_a_deleted_volume_does_not_come_back_unasked_beside_its_copy(site: Place
     assert site.ask("restore", Backup=number, To=site.node.peer_id)["State"] == "copying"
 
 
-def test_a_name_means_the_own_volume_also_if_only_that_of_another_has_backups(site: Place) -> None:
+def test_volume_name_resolves_to_the_own_volume_even_without_backups(site: Place) -> None:
     number, root = noted(site, "data"), ensure_user_identity(create_user("root", admin=True))
 
     def listed(name: str) -> list[int]:
@@ -290,7 +290,7 @@ def test_an_operator_neither_sees_nor_restores_the_backups_of_others(site: Place
     refused("not_authorized", site, "backup/choose", operator, Name="data")
 
 
-def test_the_owner_is_told_each_cause_once_until_a_backup_works(site: Place) -> None:
+def test_owner_is_notified_once_per_cause_until_a_backup_succeeds(site: Place) -> None:
     one, other = site.volume("one"), site.volume("other")
     ends = [
         (one, "exit code 1"),
@@ -307,7 +307,7 @@ def test_the_owner_is_told_each_cause_once_until_a_backup_works(site: Place) -> 
     )
 
 
-def test_another_repository_says_which_backups_stay_behind(site: Place, tmp_path: Path) -> None:
+def test_changing_the_repository_reports_the_backups_left_behind(site: Place, tmp_path: Path) -> None:
     noted(site, "data")
     root = ensure_user_identity(create_user("root", admin=True))
     assert site.ask("/dms/backup/set", root, KeepDaily=3)["LeftBehind"] == ""
@@ -316,7 +316,7 @@ def test_another_repository_says_which_backups_stay_behind(site: Place, tmp_path
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_fewer_backups_free_a_repository_that_is_full(site: Place, tmp_path: Path) -> None:
+def test_lowering_retention_frees_a_full_repository(site: Place, tmp_path: Path) -> None:
     require("root")
     (disk := tmp_path / "disk").mkdir()
     with ExitStack() as stack:

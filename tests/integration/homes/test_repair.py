@@ -130,21 +130,21 @@ class TestDirectConnection:
         wait_for_connection(*pooled_bed.sites, "direct")
         return pooled_bed
 
-    def test_it_goes_on_without_the_relay(self, bed: Bed) -> None:
+    def test_connection_survives_the_loss_of_the_relay(self, bed: Bed) -> None:
         first, second = bed.sites
         bed.cli("relay", "stop")
 
         assert is_answered(first, second) and is_answered(second, first)
 
     @pytest.mark.parametrize("name", ["site1", "site2"])
-    def test_it_returns_after_a_plain_up_without_the_relay(self, bed: Bed, name: str) -> None:
+    def test_connection_returns_after_a_restart_without_the_relay(self, bed: Bed, name: str) -> None:
         bed.cli("relay", "stop")
         bed.cli("kill", name)
         bed.cli("start", name)
 
         wait_for_connection(*bed.sites, "direct")
 
-    def test_it_returns_after_one_new_address_without_the_relay(self, bed: Bed) -> None:
+    def test_connection_returns_after_one_address_change_without_the_relay(self, bed: Bed) -> None:
         bed.cli("relay", "stop")
         bed.cli("readdress", "site2")
 

@@ -57,7 +57,7 @@ def test_no_router_forwards_a_port(homes: World) -> None:
         assert bool(find_sender_address(homes.internet, machine.inside, machine.plan.address)) == is_public
 
 
-def test_udp_leaves_every_home_but_one(homes: World) -> None:
+def test_udp_is_allowed_out_of_every_home_except_the_no_udp_one(homes: World) -> None:
     for machine in homes.machines:
         expected = None if machine.plan.home_kind == "no-udp" else machine.plan.address
         assert find_sender_address(machine.inside, homes.internet, INTERNET) == expected

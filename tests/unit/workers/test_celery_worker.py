@@ -33,7 +33,7 @@ def test_a_worker_loads_nothing_that_it_never_uses() -> None:
 
 
 @pytest.mark.sqlite
-def test_a_thread_keeps_its_connection_to_a_file_from_task_to_task() -> None:
+def test_thread_reuses_its_sqlite_connection_between_tasks() -> None:
     """Celery would open a new one for each task."""
     code = (
         f"{LOAD} from celery.fixups.django import DjangoWorkerFixup;"

@@ -55,7 +55,7 @@ def made(folder: Path, *engines: Any) -> Fence:
     return Fence(lambda: folder / "lease.json", lambda did: {str(n): one for n, one in enumerate(engines)})
 
 
-def test_what_would_be_placed_anew_ends_when_the_lease_is_over(tmp_path: Path) -> None:
+def test_movable_executions_are_killed_when_the_lease_expires(tmp_path: Path) -> None:
     engine = Engine("moves", "stays")
     one = made(tmp_path, engine)
     assert one.kill_expired(1e9) == []
@@ -66,7 +66,7 @@ def test_what_would_be_placed_anew_ends_when_the_lease_is_over(tmp_path: Path) -
     assert one.kill_expired(102.0 + LEASE_S) == []
 
 
-def test_what_was_started_since_ends_too_and_a_start_on_its_way(tmp_path: Path) -> None:
+def test_executions_started_after_the_last_lease_renewal_are_killed_too(tmp_path: Path) -> None:
     """Nobody can ask any more whether it stays: the site starts it again when it is heard of."""
     engine = Engine("stays")
     one = made(tmp_path, engine)
@@ -80,7 +80,7 @@ def test_what_was_started_since_ends_too_and_a_start_on_its_way(tmp_path: Path) 
     assert one.kill_expired(104.0 + LEASE_S) == []
 
 
-def test_an_engine_that_is_away_keeps_no_other_from_it(tmp_path: Path) -> None:
+def test_unavailable_engine_does_not_stop_fencing_on_other_engines(tmp_path: Path) -> None:
     away, there = Engine("one"), Engine("two")
     away.away = True
     one = made(tmp_path, away, there)
@@ -88,7 +88,7 @@ def test_an_engine_that_is_away_keeps_no_other_from_it(tmp_path: Path) -> None:
     assert one.kill_expired(101.0 + LEASE_S) == ["two-1"]
 
 
-def test_the_lease_outlives_the_worker_but_not_its_leave(tmp_path: Path) -> None:
+def test_lease_survives_a_worker_restart_but_not_leaving_the_site(tmp_path: Path) -> None:
     engine = Engine("moves", "stays")
     made(tmp_path, engine).record_heartbeat("did", 100.0, {"stays"})
     next_life = made(tmp_path, engine)
@@ -100,9 +100,7 @@ def test_the_lease_outlives_the_worker_but_not_its_leave(tmp_path: Path) -> None
     assert later.kill_expired(1e9) == []
 
 
-def test_the_lease_of_another_start_of_the_machine_counts_for_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lease_from_an_earlier_boot_is_ignored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made(tmp_path, Engine()).record_heartbeat("did", 100.0, ())
     monkeypatch.setattr(fencing, "BOOT", tmp_path / "another")
     (tmp_path / "another").write_text("another start")
@@ -125,7 +123,7 @@ def further(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> tuple[Node, Engi
 
 
 @pytest.mark.django_db
-def test_what_nobody_wants_any_more_is_removed_before_the_machine_says_that_it_is_there(
+def test_stale_executions_are_removed_before_the_first_heartbeat(
     further: tuple[Node, Engine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, engine = further
@@ -148,7 +146,7 @@ def test_what_nobody_wants_any_more_is_removed_before_the_machine_says_that_it_i
 
 
 @pytest.mark.django_db
-def test_it_removes_once_more_what_was_taken_from_it_while_it_came_back(
+def test_executions_reassigned_during_reconnection_are_removed_too(
     further: tuple[Node, Engine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, engine = further
@@ -167,7 +165,7 @@ def test_it_removes_once_more_what_was_taken_from_it_while_it_came_back(
 
 
 @pytest.mark.django_db
-def test_a_worker_started_while_its_site_is_away_waits_for_it_and_keeps_to_the_lease(
+def test_worker_started_during_a_site_outage_waits_and_enforces_the_lease(
     further: tuple[Node, Engine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, engine = further
@@ -190,7 +188,7 @@ def test_a_worker_started_while_its_site_is_away_waits_for_it_and_keeps_to_the_l
 
 
 @pytest.mark.django_db
-def test_a_machine_of_another_release_has_said_goodbye_by_the_time_that_it_says_why_it_ends(
+def test_worker_of_another_release_is_marked_offline_before_it_reports_the_mismatch(
     further: tuple[Node, Engine], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     node, _ = further

@@ -99,14 +99,14 @@ def test_a_key_is_unlocked_once(
     assert len(stretched) == 2
 
 
-def test_who_could_not_unlock_the_file_cannot_sign(home: Home, stretched: list[int]) -> None:
+def test_agent_refuses_to_sign_without_the_right_passphrase(home: Home, stretched: list[int]) -> None:
     with pytest.raises(KeystoreError, match="passphrase is wrong"):
         agent.open_agent_signer(home.get_socket_path, home.path("key", "dms.json"), "wrong horse")
     assert len(stretched) == 1
     assert stat.S_IMODE(home.get_socket_path(agent.SOCKET).stat().st_mode) == 0o600
 
 
-def test_a_site_that_stops_leaves_the_command_its_own_way(
+def test_signer_falls_back_to_the_key_file_when_the_site_stops(
     home: Home, keys: dict[str, tuple[PrivateKey, dict[str, Any]]], stretched: list[int]
 ) -> None:
     signer = agent.open_agent_signer(home.get_socket_path, home.path("key", "dms.json"), PASSPHRASE)
@@ -116,7 +116,7 @@ def test_a_site_that_stops_leaves_the_command_its_own_way(
 
 
 @pytest.mark.parametrize("words", [("delete", "org", "--yes"), ("new", "org", "--force")])
-def test_a_key_that_is_gone_is_held_no_longer(
+def test_agent_forgets_a_deleted_key(
     home: Home, keys: dict[str, tuple[PrivateKey, dict[str, Any]]], words: tuple[str, ...]
 ) -> None:
     where, name = (
@@ -129,7 +129,7 @@ def test_a_key_that_is_gone_is_held_no_longer(
     assert answer(where, agent.PUBLIC + name) == b""
 
 
-def test_nonsense_is_refused_and_holds_up_nobody(
+def test_malformed_request_is_refused_and_blocks_no_other_client(
     home: Home, stretched: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     where = str(home.get_socket_path(agent.SOCKET))

@@ -63,7 +63,7 @@ def test_a_report_is_sent_only_when_the_task_is_late(
     assert renewed() is late
 
 
-def test_a_job_is_killed_when_its_time_to_stop_is_over(keeper: JobLeaseKeeper, killed: list[str]) -> None:
+def test_job_is_killed_when_its_stop_grace_period_is_over(keeper: JobLeaseKeeper, killed: list[str]) -> None:
     silent_for(LEASE_S + STOP_S + 1, due=False)
     for _ in range(2):
         keeper.enforce_leases()
@@ -98,7 +98,7 @@ def test_a_worker_node_kills_only_what_the_host_node_has_ended(
     assert killed == ["one-1"]
 
 
-def test_the_next_round_of_a_job_does_not_inherit_the_end_of_the_last(
+def test_next_round_of_a_job_does_not_inherit_the_previous_expiry(
     keeper: JobLeaseKeeper, killed: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     silent_for(LEASE_S + 0.1, due=False)

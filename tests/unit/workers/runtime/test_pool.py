@@ -68,7 +68,7 @@ def worker(monkeypatch: pytest.MonkeyPatch, transactional_db: None) -> Iterator[
         made.free.set()
 
 
-def test_fifty_hanging_tasks_delay_nobody_else_and_all_run_in_the_end(worker: Worker) -> None:
+def test_fifty_hanging_tasks_delay_no_other_task_and_all_run_eventually(worker: Worker) -> None:
     for number in range(50):
         wake.enqueue_now("hang", f"a{number}", queue=QUEUE)
     wait_for(lambda: len(worker.turned_away) == 48, what="all but her half of the part to be turned away")
@@ -80,7 +80,7 @@ def test_fifty_hanging_tasks_delay_nobody_else_and_all_run_in_the_end(worker: Wo
     assert sorted(worker.names()) == sorted(["b", *(f"a{number}" for number in range(50))])
 
 
-def test_calls_during_the_same_call_become_one_more_run_with_the_id_of_its_request(worker: Worker) -> None:
+def test_duplicate_calls_during_a_run_collapse_into_one_rerun_with_the_request_id(worker: Worker) -> None:
     with bind_log_ids(request="r1"):
         wake.enqueue_now("hang", "a", queue=QUEUE)
     wait_for(lambda: worker.begun, what="the first run")
@@ -93,7 +93,7 @@ def test_calls_during_the_same_call_become_one_more_run_with_the_id_of_its_reque
     assert worker.begun == [("a", "r1"), ("a", "r2")]
 
 
-def test_a_sweep_sends_nothing_for_what_the_worker_has(worker: Worker) -> None:
+def test_sweep_does_not_resend_tasks_that_the_worker_already_holds(worker: Worker) -> None:
     for name in ("a1", "a2", "a3"):
         wake.enqueue_now("hang", name, queue=QUEUE)
     wait_for(lambda: len(worker.begun) == 2 and worker.turned_away, what="two to run and one to wait")
@@ -103,7 +103,7 @@ def test_a_sweep_sends_nothing_for_what_the_worker_has(worker: Worker) -> None:
     assert len(worker.turned_away) == 2
 
 
-def test_what_waits_is_sent_again_although_another_worker_got_the_calls_before_it(worker: Worker) -> None:
+def test_deferred_task_is_resent_even_if_another_worker_took_earlier_calls(worker: Worker) -> None:
     calls = [TaskCall("hang", (f"a{number}",), QUEUE, SLOW, ("a",)) for number in range(8)]
     running = [one for one in calls if pool.POOL.try_enter(one)]
     elsewhere = [sent for one in running for sent in pool.POOL.leave(one)]
@@ -119,7 +119,7 @@ def call(kind: Lane, name: object, holder: str = "") -> TaskCall:
 
 
 @pytest.mark.parametrize("size", [2, 3, 4, 8, 16, 160])
-def test_a_stop_finds_a_thread_whatever_else_hangs(size: int) -> None:
+def test_stop_task_gets_a_thread_however_many_other_tasks_hang(size: int) -> None:
     threads = LanePool(size)
     kinds = [Lane(f"kind {number}", 64) for number in range(12)]
     running = sum(threads.try_enter(call(kind, number)) for kind in kinds for number in range(200))
@@ -128,7 +128,7 @@ def test_a_stop_finds_a_thread_whatever_else_hangs(size: int) -> None:
 
 
 @pytest.mark.parametrize("size", [4, 5, 8, 160])
-def test_a_second_holder_finds_a_thread_in_a_small_pool_too(size: int) -> None:
+def test_second_owner_gets_a_thread_even_in_a_small_pool(size: int) -> None:
     threads = LanePool(size)
     for number in range(200):
         threads.try_enter(call(OTHER, number, "a"))
@@ -142,7 +142,7 @@ CALLS = st.builds(
 
 
 @given(st.integers(1, 20), st.lists(CALLS, max_size=60, unique_by=lambda one: one.key), st.randoms())
-def test_every_call_runs_once_and_none_exceeds_the_pool_or_its_part(size, calls, chance) -> None:
+def test_every_call_runs_once_within_the_pool_and_per_kind_limits(size, calls, chance) -> None:
     threads, broker, running, done = LanePool(size), list(calls), [], []
     while broker or running:
         if broker and (not running or chance.random() < 0.6):

@@ -84,7 +84,9 @@ def site_at(address: str) -> Peer:
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_a_part_of_a_silent_site_is_due_again_without_a_try(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_request_to_a_site_stays_due_without_counting_a_try(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(sites, "NUMBERS", replace(NUMBERS, part_ask_timeout_s=2 * WAIT_S))
     deployment = world.submit(
         world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
@@ -101,7 +103,7 @@ def test_a_part_of_a_silent_site_is_due_again_without_a_try(monkeypatch: pytest.
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_a_message_to_a_silent_site_waits_without_an_attempt() -> None:
+def test_interrupted_message_delivery_does_not_count_as_an_attempt() -> None:
     world.make_node()
     with silent_server() as address:
         peer, never = site_at(address), timezone.now().replace(year=2100, day=1)
@@ -133,7 +135,9 @@ def test_a_bidding_round_stays_open_and_blames_no_site() -> None:
 
 
 @pytest.mark.parametrize("length", [b"Content-Length: 8\r\n", b""])
-def test_half_a_download_stays_a_part(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, length: bytes) -> None:
+def test_interrupted_download_stays_a_partial_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, length: bytes
+) -> None:
     monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
     store, checksum = BundleStore(tmp_path), f"sha256:{hashlib.sha256(b'all of it').hexdigest()}"
     begun = threading.Event()
@@ -146,7 +150,7 @@ def test_half_a_download_stays_a_part(tmp_path: Path, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.django_db
-def test_a_benchmark_is_wanted_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_benchmark_is_requested_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
     monkeypatch.setattr(
         StillProbe, "benchmark", lambda _, budget_s: probes.benchmark_machine(tmp_path, budget_s, 1)
@@ -160,7 +164,7 @@ def test_a_benchmark_is_wanted_again(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.django_db
-def test_a_benchmark_that_was_given_up_stores_no_figures(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_abandoned_benchmark_stores_no_results(monkeypatch: pytest.MonkeyPatch) -> None:
     def paused(probe: StillProbe, budget_s: float) -> dict[str, Any]:
         benchmark.sweep_benchmarks(node, timezone.now().replace(year=2100, day=1))
         return {}
@@ -172,13 +176,13 @@ def test_a_benchmark_that_was_given_up_stores_no_figures(monkeypatch: pytest.Mon
     assert BenchmarkRun.objects.get().status == "failed"
 
 
-def test_a_walk_of_a_volume_leaves(tmp_path: Path) -> None:
+def test_volume_measurement_is_interrupted_when_the_worker_stops(tmp_path: Path) -> None:
     signal_worker_stop()
     with pytest.raises(Interrupted):
         measure_folder_bytes(tmp_path)
 
 
-def test_a_volume_with_half_of_its_first_files_is_still_new(tmp_path: Path) -> None:
+def test_partly_initialized_volume_still_counts_as_new(tmp_path: Path) -> None:
     def mount() -> Any:
         return prepare_volume_mounts(
             [{"src": "data", "mount_destination": "/data"}], home=tmp_path, owner_did="a", allowances=()
@@ -203,7 +207,7 @@ def test_a_volume_with_half_of_its_first_files_is_still_new(tmp_path: Path) -> N
     assert sorted(path.name for path in folder.parent.iterdir()) == ["old", "older"]
 
 
-def test_a_message_whose_handler_leaves_is_refused_for_now() -> None:
+def test_message_gets_503_when_its_handler_is_interrupted() -> None:
     mailbox = Mailbox(8, 1)
     signal_worker_stop()
     with pytest.raises(Refusal, match="stopping") as refused:

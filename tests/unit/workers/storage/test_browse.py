@@ -72,7 +72,7 @@ def folder(tmp_path: Path) -> Path:
     return made
 
 
-def test_a_copy_is_exact_and_other_programs_can_read_it(folder: Path, tmp_path: Path) -> None:
+def test_copied_tree_is_exact_and_readable_by_other_tar_programs(folder: Path, tmp_path: Path) -> None:
     left_out: list[str] = []
     told, chunks = pack_tree_path(tree(tmp_path), "/there", left_out.append)
     archive = b"".join(chunks)
@@ -96,7 +96,7 @@ def test_a_copy_is_exact_and_other_programs_can_read_it(folder: Path, tmp_path: 
     assert facts(tmp_path / "new") == facts(folder)
 
 
-def test_links_lead_nowhere_else(folder: Path, tmp_path: Path) -> None:
+def test_symlinks_resolve_only_inside_the_root(folder: Path, tmp_path: Path) -> None:
     (tmp_path / "outside").write_text("not for you")
     (folder / "up").symlink_to("../../outside")
     (folder / "top").symlink_to("/")
@@ -147,7 +147,7 @@ def test_an_archive_cannot_leave_its_folder(tmp_path: Path, entries: list[tuple[
     assert [path.name for path in (tmp_path / "in").iterdir() if not path.is_symlink()] == []
 
 
-def test_a_file_is_replaced_as_a_whole_and_a_broken_archive_is_told(tmp_path: Path) -> None:
+def test_file_is_replaced_atomically_and_a_broken_archive_is_reported(tmp_path: Path) -> None:
     (tmp_path / "kept").write_text("before")
     (tmp_path / "elsewhere").write_text("untouched")
     (tmp_path / "link").symlink_to("elsewhere")
@@ -180,7 +180,7 @@ def test_a_file_that_shrinks_while_it_is_copied_replaces_nothing(tmp_path: Path)
     assert (tmp_path / "target").read_text() == "the only copy"
 
 
-def test_the_text_of_the_program_runs_without_its_files(folder: Path) -> None:
+def test_file_program_runs_standalone_from_its_source_text(folder: Path) -> None:
     argument = build_program_argument(ExecCommand(files="look", argv=("/run.sh", "0", "0")), root=str(folder))
     line = [sys.executable, "-I", "-S", "-c", build_program_source(), argument]
     assert json.loads(subprocess.run(line, capture_output=True, check=True, cwd="/").stdout)["size"] == 10
@@ -201,7 +201,7 @@ def ask(root: Path, act: str, *words: str, data: bytes = b"") -> tuple[bytes, by
         files.close()
 
 
-def test_the_program_answers_with_facts_and_then_content(folder: Path) -> None:
+def test_file_program_prints_a_json_header_and_then_the_content(folder: Path) -> None:
     line, _, rest = ask(folder, "read", "/secret", "0", "0")[0].partition(b"\n")
     assert b'"bytes": 700001' in line and rest == (folder / "secret").read_bytes()
     assert ask(folder, "read", "/secret", "5", "3")[0].endswith(b"\n" + (folder / "secret").read_bytes()[5:8])
@@ -251,7 +251,7 @@ def test_results_in_an_archive_are_read_like_files(folder: Path, tmp_path: Path)
         assert facts(tmp_path / name) == facts(folder)
 
 
-def test_a_copy_of_results_that_lack_files_fails(folder: Path, tmp_path: Path) -> None:
+def test_copy_of_incomplete_results_fails(folder: Path, tmp_path: Path) -> None:
     (tmp_path / "results.tar").write_bytes(b"".join(pack_tree_path(tree(tmp_path), "/there", pytest.fail)[1]))
     for path, code in (("/there", 1), ("/there/run.sh", 0)):
         command = ExecCommand(files="pack", argv=(path,))
@@ -264,7 +264,7 @@ def test_a_copy_of_results_that_lack_files_fails(folder: Path, tmp_path: Path) -
         files.close()
 
 
-def test_work_that_nobody_wants_ends(tmp_path: Path) -> None:
+def test_abandoned_file_operation_ends_its_thread(tmp_path: Path) -> None:
     with (tmp_path / "large").open("wb") as file:
         file.truncate(1 << 40)
     files = FileProcess(
@@ -278,7 +278,7 @@ def test_work_that_nobody_wants_ends(tmp_path: Path) -> None:
     assert not waiting.is_alive()
 
 
-def test_what_a_page_shows_of_a_file() -> None:
+def test_file_preview_decodes_text_and_tables() -> None:
     assert decode_text_preview("größer".encode()[:3], whole=False) == "gr"
     assert decode_text_preview("größer".encode()[:3], whole=True) is None
     assert decode_text_preview(b"\x00\x01", whole=True) is None
@@ -289,7 +289,7 @@ def test_what_a_page_shows_of_a_file() -> None:
     assert detect_image_type(b"<svg onload='alert(1)'>") == detect_image_type(b"<html>") == ""
 
 
-def test_what_has_taken_the_place_of_a_file_is_not_opened(tmp_path: Path) -> None:
+def test_file_swapped_after_its_check_is_not_opened(tmp_path: Path) -> None:
     (tmp_path / "note").write_text("text")
     with Tree(os.open(tmp_path, os.O_RDONLY)) as tree:
         place = tree.require_entry("note")

@@ -28,7 +28,7 @@ def deepest(tmp_path):
     remove_folder(tmp_path / "deep")
 
 
-def test_they_are_deleted_without_what_their_links_lead_to(tmp_path, deepest):
+def test_deep_folders_are_deleted_without_following_symlinks(tmp_path, deepest):
     (tmp_path / "kept" / "inside").mkdir(parents=True)
     os.symlink(tmp_path / "kept", "link", dir_fd=deepest)
     with Tree(os.open(tmp_path, FOLDER)) as tree:
@@ -37,7 +37,7 @@ def test_they_are_deleted_without_what_their_links_lead_to(tmp_path, deepest):
 
 
 @pytest.mark.parametrize("has_fallocate", [True, False])
-def test_a_restored_file_in_them_gets_its_holes_back_where_fallocate_exists(
+def test_restored_file_in_a_deep_folder_is_made_sparse_where_fallocate_exists(
     tmp_path, deepest, monkeypatch, has_fallocate
 ):
     with os.fdopen(os.open("zeros", os.O_WRONLY | os.O_CREAT, dir_fd=deepest), "wb") as file:
@@ -52,7 +52,7 @@ def test_a_restored_file_in_them_gets_its_holes_back_where_fallocate_exists(
     assert (after.st_blocks < before.st_blocks) == has_fallocate
 
 
-def test_a_user_without_root_deletes_an_empty_folder_that_nobody_may_enter(tmp_path):
+def test_unprivileged_user_deletes_an_empty_folder_without_permissions(tmp_path):
     require("root")
     tmp_path.chmod(0o777)
     (tmp_path / "closed").mkdir(0o444)

@@ -66,7 +66,7 @@ def warnings() -> list[str]:
     return list(rows.values_list("text", flat=True))
 
 
-def test_each_step_is_told_once(row: Allocation, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_disk_usage_threshold_is_warned_once(row: Allocation, monkeypatch: pytest.MonkeyPatch) -> None:
     for own in (0.5, 0.81, 0.82, 0.7, 0.85, 0.96, 0.97):
         assert looked(row, monkeypatch, own).killed == ""
     first, second = warnings()
@@ -74,12 +74,12 @@ def test_each_step_is_told_once(row: Allocation, monkeypatch: pytest.MonkeyPatch
     assert "983.03 MiB" in second and "raise allocations.app.resources.disk.size" in second
 
 
-def test_the_end_names_the_volume_that_is_full(row: Allocation, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_limit_failure_names_the_full_volume(row: Allocation, monkeypatch: pytest.MonkeyPatch) -> None:
     told = looked(row, monkeypatch, 0.1, 0.95).killed
     assert "its limit is 1 GiB; most of it is in the volume data (/d)" in told
 
 
-def test_the_fullest_folder_is_found_and_links_lead_nowhere(tmp_path: Path) -> None:
+def test_fullest_folder_is_found_without_following_symlinks(tmp_path: Path) -> None:
     layer, outside = tmp_path / "upper", tmp_path / "outside"
     for folder, size in (
         (layer / "var" / "log" / "app", 900_000),
@@ -94,7 +94,7 @@ def test_the_fullest_folder_is_found_and_links_lead_nowhere(tmp_path: Path) -> N
     assert find_fullest_folder({}) == ""
 
 
-def test_the_one_furthest_over_ends_when_the_offer_is_full(
+def test_allocation_furthest_over_its_reservation_is_ended_when_the_offer_is_full(
     row: Allocation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine = Engine(0)

@@ -88,7 +88,7 @@ def list_notices(job: Allocation) -> list[str]:
     return job.timeline_lines.splitlines()
 
 
-def test_offer_less_volumes_and_stored_results_is_a_limit(machine: Machine) -> None:
+def test_job_is_limited_by_the_offer_minus_volumes_and_stored_results(machine: Machine) -> None:
     job = submit_job()
     Volume.objects.create(node=job.node, owner=job.owner, folder="f", name=".files", settled_bytes=6 * GIB)
     store_archive(job, 1, 4)
@@ -100,7 +100,7 @@ def test_offer_less_volumes_and_stored_results_is_a_limit(machine: Machine) -> N
     )
 
 
-def test_quota_is_a_limit(machine: Machine) -> None:
+def test_job_is_ended_above_its_disk_quota(machine: Machine) -> None:
     job = submit_job()
     Quota.objects.create(identity=job.owner, disk_bytes=20 * GIB)
     assert (is_ended(job, 20), is_ended(job, 21)) == (False, True)
@@ -115,14 +115,14 @@ def test_jobs_on_other_nodes_draw_on_the_same_quota(machine: Machine) -> None:
     assert (is_ended(job, 15), is_ended(job, 16)) == (False, True)
 
 
-def test_share_of_one_owner_is_a_limit(machine: Machine) -> None:
+def test_job_is_limited_by_the_share_of_one_owner(machine: Machine) -> None:
     job = submit_job()
     job.node.preferences = {"owner_share": 30.0}
     assert (is_ended(job, 15), is_ended(job, 16)) == (False, True)
     assert "30 %" in machine.detail
 
 
-def test_contract_is_a_limit(machine: Machine) -> None:
+def test_job_is_limited_by_the_disk_in_its_contract(machine: Machine) -> None:
     partner = Partner(world.make_node())
     contract = partner.contract(resource_configuration={"disk": {"size": 8 * GIB}})
     guest = partner.guest("main", contract=contract, resources=RESOURCES)

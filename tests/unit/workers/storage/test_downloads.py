@@ -71,7 +71,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
         thread.join()
 
 
-def test_an_interrupted_download_continues_and_serves_everybody(tmp_path: Path, server: Server) -> None:
+def test_interrupted_download_resumes_and_is_shared_by_later_callers(tmp_path: Path, server: Server) -> None:
     server.cut = 1_500_000
     place = ensure_downloaded(BundleStore(tmp_path), server.url.replace("disk", "moved"), CHECKSUM)
     assert place.read_bytes() == CONTENT
@@ -85,7 +85,7 @@ def test_an_interrupted_download_continues_and_serves_everybody(tmp_path: Path, 
     assert not place.exists()
 
 
-def test_another_file_than_expected_is_not_kept(tmp_path: Path, server: Server) -> None:
+def test_download_with_a_wrong_checksum_or_without_space_is_not_kept(tmp_path: Path, server: Server) -> None:
     with pytest.raises(Refusal, match=CHECKSUM) as refused:
         ensure_downloaded(BundleStore(tmp_path), server.url, f"sha256:{'ab' * 32}")
     assert refused.value.code == "wrong_checksum"
@@ -127,5 +127,5 @@ def test_private_addresses_are_refused_unless_the_owner_allows_them(
         ("2002:7f00:1::", False),
     ],
 )
-def test_which_addresses_are_public(address: str, public: bool) -> None:
+def test_addresses_are_classified_as_public_or_private(address: str, public: bool) -> None:
     assert is_public(address) is public

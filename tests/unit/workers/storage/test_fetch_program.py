@@ -134,7 +134,7 @@ def test_include_without_a_match_fails_and_names_the_files(fill):
         fill(include=["DATA*"])
 
 
-def test_wrong_hash_leaves_nothing(server, tmp_path):
+def test_wrong_hash_leaves_no_file(server, tmp_path):
     with pytest.raises(DownloadError, match=f"has the SHA-256 {hash_content(DATA)}"):
         download_from_web(f"{server.url}/lab/data#sha256=00", tmp_path, "")
     assert read_files(tmp_path) == {}
@@ -157,7 +157,7 @@ def test_new_files_and_folders_belong_to_the_owner_of_the_volume(server, tmp_pat
 
 
 @pytest.mark.parametrize(("prefix", "listable"), [("scans", ""), ("scans", "scans/"), ("scans/a", "nothing")])
-def test_narrow_key_reads_a_bucket_of_another_region(server, tmp_path, prefix, listable):
+def test_restricted_key_reads_a_bucket_of_another_region(server, tmp_path, prefix, listable):
     server.files, server.region, server.listable_prefix = {"scans/a": b"1"}, "eu-north-1", listable
     download_from_s3(f"s3://lab/{prefix}", tmp_path, "id:key", server.url, ())
     assert read_files(tmp_path) == {"a": b"1"}

@@ -48,7 +48,7 @@ def filled(store: BundleStore, path: Path) -> str:
     return scan_into_bundle(path, lambda digest, data: store.add(data), dated=True).digest
 
 
-def test_a_folder_comes_out_as_it_went_in(tmp_path: Path, folder: Path) -> None:
+def test_folder_round_trips_through_the_store(tmp_path: Path, folder: Path) -> None:
     store = BundleStore(tmp_path / "store")
     digest = filled(store, folder)
     assert store.commit_bundle(digest).entries == 9
@@ -108,7 +108,7 @@ class Played:
             yield self._store.read(part)
 
 
-def test_a_damaged_part_is_found_and_fetched_again(tmp_path: Path, folder: Path) -> None:
+def test_damaged_chunk_is_detected_and_fetched_again(tmp_path: Path, folder: Path) -> None:
     there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
     digest = filled(there, folder)
     source = Played(there)
@@ -126,7 +126,7 @@ def test_a_damaged_part_is_found_and_fetched_again(tmp_path: Path, folder: Path)
         fetch_bundle_and_run(here, digest, None, lambda: here.verify(digest))
 
 
-def test_starts_that_begin_together_fetch_a_bundle_once(tmp_path: Path, folder: Path) -> None:
+def test_concurrent_starts_fetch_a_bundle_once(tmp_path: Path, folder: Path) -> None:
     there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
     digest, waits = filled(there, folder), threading.Event()
 
@@ -152,7 +152,9 @@ def test_starts_that_begin_together_fetch_a_bundle_once(tmp_path: Path, folder: 
     assert len(source.asked) == len(set(source.asked)) > 0
 
 
-def test_a_chunk_that_another_version_takes_during_a_fetch_comes_again(tmp_path: Path, folder: Path) -> None:
+def test_chunk_consumed_by_another_version_during_a_fetch_is_fetched_again(
+    tmp_path: Path, folder: Path
+) -> None:
     there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
     digest, rounds = filled(there, folder), []
 
@@ -195,7 +197,7 @@ def test_files_keep_their_times_in_a_tree_and_in_an_archive(tmp_path: Path, fold
     assert times(ensure_bundle_tree(store, digest)) == times(folder) == times(tmp_path / "copy")
 
 
-def test_a_changed_time_fetches_no_content_that_a_tree_has(tmp_path: Path, folder: Path) -> None:
+def test_changed_mtime_does_not_refetch_content_of_an_existing_tree(tmp_path: Path, folder: Path) -> None:
     there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
     source = Played(there)
     for time in (1, 2):
@@ -208,7 +210,7 @@ def test_a_changed_time_fetches_no_content_that_a_tree_has(tmp_path: Path, folde
     assert ((tree / "sub" / "large").read_bytes(), (tree / "sub" / "large").stat().st_mtime) == (LARGE, 2)
 
 
-def test_what_nobody_uses_goes_after_a_while(tmp_path: Path, folder: Path) -> None:
+def test_unused_bundles_are_deleted_after_a_while(tmp_path: Path, folder: Path) -> None:
     store = BundleStore(tmp_path / "store")
     used, unused = filled(store, folder / "sub"), filled(store, folder)
     store.commit_bundle(used)
@@ -224,7 +226,7 @@ def test_what_nobody_uses_goes_after_a_while(tmp_path: Path, folder: Path) -> No
     store.verify(used)
 
 
-def test_an_owner_has_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_refuses_data_above_the_owner_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", 10)
     store = BundleStore(tmp_path / "store")
     store.add(b"123456")
@@ -233,7 +235,7 @@ def test_an_owner_has_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         store.add(b"654321")
 
 
-def test_parts_that_come_together_count_once_and_as_a_whole(
+def test_batch_of_chunks_is_deduplicated_and_counted_atomically(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", 10)
@@ -245,7 +247,7 @@ def test_parts_that_come_together_count_once_and_as_a_whole(
     assert store.read(store.add_all([b"567", b"abc"])[1]) == b"abc"
 
 
-def test_the_people_of_a_site_have_a_store_each_and_one_limit(
+def test_users_of_a_site_have_separate_stores_with_one_shared_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", 10)

@@ -83,7 +83,7 @@ def test_a_commit_becomes_a_bundle(address: str, tmp_path: Path) -> None:
     assert (pinned.list, pinned.origin) == (found.bundle.list, Repository(address, found.commit))
 
 
-def test_a_tag_and_a_folder_are_named_behind_the_address(address: str, tmp_path: Path) -> None:
+def test_url_fragment_selects_a_tag_or_folder(address: str, tmp_path: Path) -> None:
     store = BundleStore(tmp_path)
     assert set(names(store, fetch_git_commit(store, Repository.parse(f"{address}#v1")).bundle.digest)) == {
         ".",
@@ -93,13 +93,13 @@ def test_a_tag_and_a_folder_are_named_behind_the_address(address: str, tmp_path:
     assert set(names(store, found.bundle.digest)) == {".", ".dockerignore", "rules", "run.sh", "ä b.txt"}
 
 
-def test_a_repository_for_a_build_lacks_what_it_ignores(address: str, tmp_path: Path) -> None:
+def test_build_repository_omits_ignored_files(address: str, tmp_path: Path) -> None:
     store = BundleStore(tmp_path)
     found = fetch_git_commit(store, replace(Repository.parse(f"{address}#main:src"), dockerfile="Dockerfile"))
     assert set(names(store, found.bundle.digest)) == {".", ".dockerignore", "rules", "run.sh"}
 
 
-def test_a_repository_for_a_build_keeps_a_link_that_leads_out(address: str, tmp_path: Path) -> None:
+def test_build_repository_keeps_an_external_symlink(address: str, tmp_path: Path) -> None:
     store = BundleStore(tmp_path)
     found = fetch_git_commit(store, replace(Repository.parse(address), dockerfile="Dockerfile"))
     assert next(store.read_entries(found.bundle.digest)).links == ((b"outside", b"/etc/passwd"),)
@@ -114,12 +114,14 @@ def test_a_repository_for_a_build_keeps_a_link_that_leads_out(address: str, tmp_
         ("x", "there is no public repository"),
     ],
 )
-def test_what_is_not_there_is_named(address: str, tmp_path: Path, more: str, why: str) -> None:
+def test_missing_repository_ref_or_folder_is_named_in_the_error(
+    address: str, tmp_path: Path, more: str, why: str
+) -> None:
     with pytest.raises(Refusal, match=why):
         fetch_git_commit(BundleStore(tmp_path), Repository.parse(address + more))
 
 
-def test_a_private_address_needs_the_owners_word(
+def test_private_address_is_refused_without_the_owner_allowance(
     address: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv(ALLOWED_VARIABLE)
@@ -132,13 +134,13 @@ def test_a_private_address_needs_the_owners_word(
     ["git@example.org:lab/train.git", "ssh://example.org/x", "file:///etc", "https://ada:secret@example.org/x",
      "https://example.org/x#main:../..", "https://", "https://example.org/x?a=b", "https://example.org/\nx"],
 )  # fmt: skip
-def test_other_addresses_are_refused_without_a_connection(text: str) -> None:
+def test_unsupported_urls_are_refused_without_a_connection(text: str) -> None:
     with pytest.raises(Refusal) as refused:
         Repository.parse(text)
     assert "secret" not in refused.value.detail
 
 
-def test_an_address_is_no_folder() -> None:
+def test_repository_url_is_distinguished_from_a_local_folder() -> None:
     assert Repository.parse("github.com/lab/train#v1:src") == Repository(
         "https://github.com/lab/train", "v1", "src"
     )

@@ -47,7 +47,7 @@ def hostile(chance: random.Random) -> bytes:
     return bytes(data)
 
 
-def test_no_series_of_archives_leaves_the_folder(tmp_path: Path) -> None:
+def test_no_sequence_of_archives_writes_outside_the_folder(tmp_path: Path) -> None:
     chance = random.Random(12)
     (tmp_path / "marker").write_text("as it was")
     for number in range(150):
@@ -63,7 +63,7 @@ def test_no_series_of_archives_leaves_the_folder(tmp_path: Path) -> None:
     assert ((tmp_path / "marker").read_text(), (tmp_path / "marker").stat().st_nlink) == ("as it was", 1)
 
 
-def test_tar_finds_nothing_harmful_in_an_archive_that_was_passed_on() -> None:
+def test_sanitized_archive_has_no_harmful_entries_according_to_tar() -> None:
     chance, seen = random.Random(12), 0
     for _ in range(150):
         try:
@@ -81,7 +81,7 @@ def test_tar_finds_nothing_harmful_in_an_archive_that_was_passed_on() -> None:
     assert seen > 150
 
 
-def test_a_hard_link_names_only_a_file_of_its_archive(tmp_path: Path) -> None:
+def test_hard_link_may_only_point_to_a_file_of_the_same_archive(tmp_path: Path) -> None:
     (tmp_path / ".env").write_text("mine")
     left_out = unpack(tmp_path, archive_of("a=1", "b+a", "theirs+.env", "d/e/up>../../a", "up+d/e/up"))
     assert left_out == [

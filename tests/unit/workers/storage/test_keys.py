@@ -13,7 +13,7 @@ from workers.storage.secret.keys import build_key_copies, resolve_user_home
 PASSWD = "root:x:0:0::/root:/bin/sh\nana:x:7:8::/home/ana:/bin/sh\n"
 
 
-def test_keys_lie_where_their_programs_look_and_only_their_user_reads_them() -> None:
+def test_keys_are_placed_at_their_standard_paths_with_private_permissions() -> None:
     there = {"/etc/passwd": PASSWD.encode(), "/home/ana/.ssh/authorized_keys": b"ssh-rsa OLD\n"}
 
     def read(path: str) -> Iterator[bytes] | None:

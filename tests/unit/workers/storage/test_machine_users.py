@@ -37,7 +37,7 @@ def run_as(tmp_path: Path, name: str, params: dict[str, Any] | None = None, **ch
     )  # type: ignore[arg-type]
 
 
-def test_the_person_writes_to_a_folder_of_the_machine(tmp_path: Path) -> None:
+def test_container_with_a_host_mount_runs_as_the_machine_user_of_its_owner(tmp_path: Path) -> None:
     assert run_as(tmp_path, SOMEBODY.pw_name) == f"{SOMEBODY.pw_uid}:{SOMEBODY.pw_gid}"
 
 
@@ -45,13 +45,13 @@ def test_the_person_writes_to_a_folder_of_the_machine(tmp_path: Path) -> None:
     "changes",
     [{"named": True}, {"site": "did:key:other"}, {"executor": "process"}, {"params": {"user": "7"}}],
 )
-def test_nothing_else_changes_its_user(tmp_path: Path, changes: dict[str, Any]) -> None:
+def test_container_user_is_unchanged_in_all_other_cases(tmp_path: Path, changes: dict[str, Any]) -> None:
     assert run_as(tmp_path, SOMEBODY.pw_name, **changes) == changes.get("params", {}).get("user")
     assert run_as(tmp_path, "", **changes) == changes.get("params", {}).get("user")
     assert run_as(tmp_path, "nobody-here", **changes) == changes.get("params", {}).get("user")
 
 
-def test_nobody_becomes_root(tmp_path: Path) -> None:
+def test_machine_user_root_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ExecutorError, match="who is root on box") as caught:
         run_as(tmp_path, pwd.getpwuid(0).pw_name)
     assert caught.value.cause is Cause.CONFINEMENT

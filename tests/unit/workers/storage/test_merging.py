@@ -99,7 +99,7 @@ MERGED = NEXT | dict.fromkeys(("theirs", "both.kept-1", "added.kept-1", "dropped
 
 
 @pytest.mark.parametrize("as_root", [True, False])
-def test_the_version_wins_and_what_the_service_wrote_stays(
+def test_new_version_replaces_its_files_and_keeps_what_the_service_wrote(
     tmp_path: Path, as_root: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not as_root:
@@ -118,7 +118,7 @@ def test_the_version_wins_and_what_the_service_wrote_stays(
     ]
 
 
-def test_going_back_merges_the_other_way(tmp_path: Path) -> None:
+def test_rollback_merges_the_earlier_version_back(tmp_path: Path) -> None:
     volume = Volume(tmp_path, {"a": "1", "b": "1", "gone": "1"})
     volume.merge(volume.bundle({"a": "2", "b": "2", "new": "2"}))
     write(volume.path, {"b": "own", "b.kept-1": "earlier"})
@@ -127,7 +127,7 @@ def test_going_back_merges_the_other_way(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("back", [False, True])
-def test_an_interrupted_merge_goes_on_or_back_from_any_step(tmp_path: Path, back: bool) -> None:
+def test_interrupted_merge_can_be_finished_or_rolled_back_from_any_step(tmp_path: Path, back: bool) -> None:
     began, holds = {"a": "1", "both": "1", "gone": "1"}, {"a": "1", "both": "own", "gone": "1", "new": "own"}
     after = {"a": "2", "both": "2", "new": "2"}
     for steps in itertools.count():
@@ -165,7 +165,7 @@ def test_a_new_mode_leaves_the_content_of_the_service(tmp_path: Path) -> None:
     assert stat.S_IMODE((volume.path / "run").stat().st_mode) == 0o755 and not volume.told
 
 
-def test_a_file_belongs_to_whoever_has_to_use_it(tmp_path: Path) -> None:
+def test_merged_files_are_owned_by_the_user_that_needs_them(tmp_path: Path) -> None:
     require("root")
     volume = Volume(tmp_path, {"taken": "old"})
     os.chown(volume.path / "taken", 5, 6)
@@ -200,7 +200,7 @@ def test_a_missing_folder_is_made_and_no_link_on_its_way_is_followed(tmp_path: P
     assert read(volume.path)["a/b"] == "/" and not read(outside)
 
 
-def test_the_record_of_release_0_2_serves_and_a_damaged_one_loses_nothing(tmp_path: Path) -> None:
+def test_seed_record_of_release_0_2_works_and_a_damaged_one_loses_no_files(tmp_path: Path) -> None:
     volume = Volume(tmp_path, {"a": "1", "gone": "1"})
     record = get_seed_path(volume.path)
     record.write_bytes(record.read_bytes().replace(b" 7 8\n", b"\n"))
@@ -221,7 +221,7 @@ def tree(dice: random.Random, mark: str, like: Files) -> Files:
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_any_merge_brings_what_changed_and_keeps_what_was_written(tmp_path: Path, seed: int) -> None:
+def test_any_merge_applies_version_changes_and_keeps_service_writes(tmp_path: Path, seed: int) -> None:
     dice = random.Random(seed)  # noqa: S311
     began = tree(dice, "old", {})
     holds, after = tree(dice, "own", began), tree(dice, "new", began)

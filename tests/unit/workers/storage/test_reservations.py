@@ -156,7 +156,7 @@ def test_service_is_not_charged_for_what_an_upload_wrote_before_its_start(machin
 
 
 @pytest.mark.parametrize("helper", ["process", "container"])
-def test_program_sees_what_was_written_after_its_start(machine, monkeypatch, helper):
+def test_upload_program_accounts_for_bytes_written_after_its_start(machine, monkeypatch, helper):
     volume, folder = machine.add_volume(), machine.folder / "data"
     machine.add_service(volume, size="16MiB")
     start = partial(open_folder_files, folder)

@@ -44,7 +44,9 @@ def packed(entries: list[tarfile.TarInfo], form: int) -> bytes:
     st.sampled_from([tarfile.PAX_FORMAT, tarfile.GNU_FORMAT]),
     PATHS,
 )
-def test_only_the_names_change(found: list[tuple[str, bytes]], form: int, folder: str) -> None:
+def test_archiving_results_changes_only_entry_names(
+    found: list[tuple[str, bytes]], form: int, folder: str
+) -> None:
     entries = [tarfile.TarInfo("first")]
     for number, (path, kind) in enumerate(found):
         entry = tarfile.TarInfo(path)
@@ -84,7 +86,9 @@ class Played:
         return sandbox.open_sandbox_archive(cast(Any, SimpleNamespace(path=self.folder)), path)
 
 
-def test_what_does_not_fit_is_left_out_and_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_results_over_the_size_limit_are_left_out_and_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("workers.storage.files.results.PAUSE_S", 0.0)
     monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
     monkeypatch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 0)
@@ -129,7 +133,7 @@ def stored(work: Path, *paths: str) -> tuple[list[str], list[str]]:
         return tar.getnames(), archive.left_out
 
 
-def test_a_result_that_is_a_link_has_the_content_behind_it(work: Path) -> None:
+def test_symlinked_result_is_stored_as_its_target_content(work: Path) -> None:
     (work / "run3" / "model").write_text("weights")
     os.mkfifo(work / "run3" / "pipe")
     (work.parent / "state").write_text("of the node")
@@ -149,7 +153,7 @@ def test_the_number_of_results_is_bounded(work: Path, monkeypatch: pytest.Monkey
     assert left_out == ["the rest of /work/run3 is missing: results may have 3 files and folders"]
 
 
-def test_a_copy_hears_only_of_the_losses_in_its_folder() -> None:
+def test_copy_reports_only_missing_files_below_its_folder() -> None:
     said = "1 file of /work/out is missing: the disk of the node is full"
     left = AttemptResults(1, ("/work/out", "/work/logs", ""), (said, "there is no /work/none"))
     assert [left.list_losses_below(path) for path in ("/", "work/out/", "/work/out/sub")] == [[said]] * 3

@@ -64,7 +64,7 @@ def count_travelling_chunks(site, tmp_path):
 
 @pytest.mark.parametrize(("holder", "travelling"), [(ALICE, 0), (BOB, 3), ("", 3)])
 @pytest.mark.parametrize("place", ["volume", "upload", "mounted upload", "dataset", "renamed dataset"])
-def test_only_own_bytes_are_reused(site, tmp_path, place, holder, travelling):
+def test_only_chunks_of_the_same_owner_are_reused(site, tmp_path, place, holder, travelling):
     owner_key = build_keeper_id(site, holder)
     earlier = write_folder(tmp_path / "earlier", "other" if "renamed" in place else "model")
     if place == "volume":
@@ -82,7 +82,7 @@ def test_only_own_bytes_are_reused(site, tmp_path, place, holder, travelling):
     assert count_travelling_chunks(site, tmp_path) == travelling
 
 
-def test_changed_chunk_of_a_volume_travels(site, tmp_path):
+def test_changed_chunk_of_a_volume_is_transferred(site, tmp_path):
     (write_folder(get_volume(site, ALICE)) / "data/model").write_bytes(bytes(9) + CONTENT[9:])
     assert count_travelling_chunks(site, tmp_path) == 1
 

@@ -129,7 +129,7 @@ def log_of(row: Allocation) -> bytes:
     return b"".join(AllocationLogs().read(row.pk, LogQuery()))
 
 
-def test_a_site_without_a_storage_asks_the_database_nothing(django_assert_num_queries) -> None:
+def test_site_without_external_storage_makes_no_storage_queries(django_assert_num_queries) -> None:
     assert not is_storage_in_use()
     with django_assert_num_queries(0):
         assert mounted(upload(uploads())) == LARGE
@@ -138,7 +138,7 @@ def test_a_site_without_a_storage_asks_the_database_nothing(django_assert_num_qu
     assert load_storage_location() == StorageLocation(StorageKind.HOME)
 
 
-def test_an_empty_home_has_everything_after_a_move(home: Path, address: str) -> None:
+def test_empty_home_can_read_everything_after_a_move_to_external_storage(home: Path, address: str) -> None:
     before, task = upload(uploads()), ended_task(LARGE * 7)
     with edit_template_folder() as own:
         (own / "apps").mkdir(parents=True)
@@ -159,7 +159,7 @@ def test_an_empty_home_has_everything_after_a_move(home: Path, address: str) -> 
     assert (fetch_template_folder() / "apps" / "ä b.yaml").read_text() == "services: {}"
 
 
-def test_an_empty_home_moves_on_to_another_storage_and_back(home: Path, share: Path, bucket: str) -> None:
+def test_storage_can_be_moved_again_and_back_from_an_empty_home(home: Path, share: Path, bucket: str) -> None:
     digest, task = upload(uploads()), ended_task(LARGE)
     (home / "templates").mkdir()
     (home / "templates" / "own.yaml").write_text("mine")
@@ -197,7 +197,7 @@ def test_a_move_goes_on_after_a_kill(home: Path, share: Path, monkeypatch, write
     assert len(objects_in(share)) == list_stored_files().count()
 
 
-def test_a_folder_that_is_not_mounted_confirms_nothing(share: Path) -> None:
+def test_unmounted_storage_folder_refuses_uploads(share: Path) -> None:
     move(share)
     share.rename(share.with_name("away"))
     share.mkdir()
@@ -213,7 +213,7 @@ def test_a_folder_that_is_not_mounted_confirms_nothing(share: Path) -> None:
     assert not uploads().has_bundle(digest)
 
 
-def test_a_folder_that_hangs_is_refused_in_time(share: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_storage_folder_times_out(share: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     move(share)
     os.mkfifo(pipe := share / "pipe")
     monkeypatch.setitem(NUMBERS.__dict__, "storage_answer_s", 0.3)
@@ -223,14 +223,16 @@ def test_a_folder_that_hangs_is_refused_in_time(share: Path, monkeypatch: pytest
     pipe.write_bytes(b"")
 
 
-def test_a_silent_server_is_refused_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_storage_server_is_refused_after_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "storage_answer_s", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(Refusal, match="does not answer"):
         configure_site_storage(f"s3:http://127.0.0.1:{silent.getsockname()[1]}/bucket", **KEYS)
     assert load_storage_location() == StorageLocation(StorageKind.HOME)
 
 
-def test_s3_uses_only_what_it_is_given(bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_s3_storage_uses_only_the_configured_credentials(
+    bucket: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name, value in S3_KEYS.items():
         monkeypatch.setenv(name, value)
     with pytest.raises(Refusal, match="needs an access key"):
@@ -247,7 +249,7 @@ def test_s3_uses_only_what_it_is_given(bucket: str, monkeypatch: pytest.MonkeyPa
     assert KEYS["secret_key"].encode() not in bytes(SiteStorage.objects.get().sealed)
 
 
-def test_what_is_deleted_leaves_the_storage(home: Path, share: Path) -> None:
+def test_deleted_bundles_are_removed_from_the_storage(home: Path, share: Path) -> None:
     move(share)
     used, unused = upload(uploads()), upload(uploads(), b"unused")
     empty(home)
@@ -264,7 +266,7 @@ def test_what_is_deleted_leaves_the_storage(home: Path, share: Path) -> None:
 
 
 @pytest.mark.parametrize("why", ["old", "deleted"])
-def test_logs_and_results_leave_the_storage(home: Path, share: Path, why: str) -> None:
+def test_deleted_logs_and_results_are_removed_from_the_storage(home: Path, share: Path, why: str) -> None:
     task = ended_task()
     move(share)
     empty(home)
@@ -278,7 +280,7 @@ def test_logs_and_results_leave_the_storage(home: Path, share: Path, why: str) -
     assert objects_in(share) == [] and find_results_archive(task) is None
 
 
-def test_a_home_that_was_away_does_not_bring_back_removed_templates(home: Path, share: Path) -> None:
+def test_outdated_home_does_not_restore_removed_templates(home: Path, share: Path) -> None:
     move(share)
     with edit_template_folder() as own:
         own.mkdir()
@@ -294,7 +296,7 @@ def test_a_home_that_was_away_does_not_bring_back_removed_templates(home: Path, 
     assert list_stored_files().exclude(digest="").count() == 1
 
 
-def test_the_limit_of_an_owner_counts_in_an_empty_home(home: Path, share: Path, monkeypatch) -> None:
+def test_owner_limit_is_enforced_in_an_empty_home(home: Path, share: Path, monkeypatch) -> None:
     move(share)
     upload(uploads())
     empty(home)
@@ -303,7 +305,7 @@ def test_the_limit_of_an_owner_counts_in_an_empty_home(home: Path, share: Path, 
         uploads().add_all([b"x" * 2000])
 
 
-def test_an_image_is_named_for_the_whole_site_from_an_empty_home(home: Path, share: Path) -> None:
+def test_image_can_be_shared_site_wide_from_an_empty_home(home: Path, share: Path) -> None:
     move(share)
     digest, of_site = upload(uploads()), BundleStore.for_owner(home, "did:key:site")
     empty(home)
@@ -337,7 +339,7 @@ def test_a_damaged_chunk_is_asked_for_again(home: Path, share: Path) -> None:
     assert uploads().list_missing_chunks([chunk]) == [chunk]
 
 
-def test_a_storage_that_is_gone_holds_a_move_until_it_is_abandoned(home: Path, share: Path) -> None:
+def test_unreachable_storage_blocks_a_move_until_it_is_abandoned(home: Path, share: Path) -> None:
     move(share)
     lost = upload(uploads(), b"lost")
     empty(home)
@@ -352,7 +354,7 @@ def test_a_storage_that_is_gone_holds_a_move_until_it_is_abandoned(home: Path, s
     assert mounted(cached) == LARGE and not uploads().has_bundle(lost)
 
 
-def test_backup_and_restore_say_what_the_storage_has(home: Path, share: Path) -> None:
+def test_backup_and_restore_report_files_held_by_external_storage(home: Path, share: Path) -> None:
     assert list_storage_omissions() == []
     task = ended_task()
     move(share)
@@ -365,12 +367,12 @@ def test_backup_and_restore_say_what_the_storage_has(home: Path, share: Path) ->
 
 
 @pytest.mark.parametrize("text", ["", "share", "sftp://a@b/c", "s3:http://key:secret@b/c", "s3:b/c/../d"])
-def test_other_addresses_are_refused(text: str) -> None:
+def test_unsupported_storage_addresses_are_refused(text: str) -> None:
     with pytest.raises(Refusal, match="not the address of a storage"):
         parse_storage_address(text)
 
 
-def test_a_folder_in_the_home_or_without_a_place_is_refused(home: Path) -> None:
+def test_storage_folder_inside_the_home_or_without_a_parent_is_refused(home: Path) -> None:
     for folder in (home / "work", home.with_name("missing")):
         with pytest.raises(Refusal, match=r"in the site's home|No such file"):
             configure_site_storage(str(folder))

@@ -93,7 +93,7 @@ def test_only_changed_files_are_read_again(job):
     assert job.read_files == ["config"]
 
 
-def test_quiet_round_deletes_what_the_job_has_deleted(job):
+def test_round_without_concurrent_writes_drops_files_that_the_job_deleted(job):
     job.write("epoch-1", WEIGHTS)
     job.take_snapshot()
     (job.out / "epoch-1").unlink()

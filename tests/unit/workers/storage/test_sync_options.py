@@ -140,7 +140,7 @@ def test_checksum_finds_a_change_that_kept_size_and_time(folders):
     assert read_tree(target) == read_tree(source)
 
 
-def test_links_that_lead_nowhere_are_reported(folders):
+def test_dangling_and_external_links_are_reported(folders):
     source, target = folders
     write_files(source, "deep/file", "private")
     links = {

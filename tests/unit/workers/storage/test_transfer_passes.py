@@ -134,7 +134,7 @@ def test_a_pass_that_was_killed_does_not_send_again_what_has_arrived(pair: Pair)
     assert pair.equal()
 
 
-def test_without_its_memory_a_pass_hashes_and_sends_nothing(pair: Pair) -> None:
+def test_pass_without_its_cache_rehashes_but_sends_nothing(pair: Pair) -> None:
     filled(pair.source)
     pair.run()
     (pair.folder / "known").write_bytes(b"half a key")
@@ -210,7 +210,7 @@ def shuffled(root: Path, randomly: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_any_changes_at_both_ends_and_during_a_pass_end_equal(pair: Pair, seed: int) -> None:
+def test_trees_end_equal_after_any_changes_before_and_during_a_pass(pair: Pair, seed: int) -> None:
     randomly = random.Random(seed)
     with pair.end("send") as source, pair.end("receive") as target, pytest.MonkeyPatch.context() as patch:
         patch.setattr("workers.storage.transfer.passes.BATCH_STEPS", 3)
@@ -224,7 +224,7 @@ def test_any_changes_at_both_ends_and_during_a_pass_end_equal(pair: Pair, seed: 
             assert pair.equal()
 
 
-def test_a_copy_begins_with_the_files_of_what_it_replaces_and_leaves_them_alone(pair: Pair) -> None:
+def test_copy_is_seeded_from_the_replaced_files_without_changing_them(pair: Pair) -> None:
     base = pair.folder / "base"
     filled(base)
     filled(pair.source)
@@ -237,7 +237,7 @@ def test_a_copy_begins_with_the_files_of_what_it_replaces_and_leaves_them_alone(
     assert pair.equal() and described(base) == before
 
 
-def test_a_copy_stops_at_its_room_also_over_several_connections(pair: Pair) -> None:
+def test_copy_stops_at_its_quota_even_across_several_connections(pair: Pair) -> None:
     pair.told["room"] = [2 * MIB, "the quota"]
     (pair.source / "large").write_bytes(b"1" * 69 * MIB)
     with pytest.raises(FileOperationError, match="does not fit: the quota"):
@@ -260,7 +260,7 @@ def synced(pair: Pair, advanced: Callable[[TransferEndpoint], None] = lambda tar
         )
 
 
-def test_a_sync_goes_on_before_the_target_has_answered(pair: Pair) -> None:
+def test_sync_sends_the_next_batch_before_the_previous_is_acknowledged(pair: Pair) -> None:
     (pair.source / "large").write_bytes(data := b"1" * 20 * MIB)
     owed: list[int] = []
     synced(pair, lambda target: owed.append(target._pending_count))
@@ -268,14 +268,14 @@ def test_a_sync_goes_on_before_the_target_has_answered(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("size", [3 * MIB, 20 * MIB])
-def test_a_sync_tells_the_fault_of_any_batch(pair: Pair, size: int) -> None:
+def test_sync_reports_an_error_in_any_batch(pair: Pair, size: int) -> None:
     pair.told["room"] = [2 * MIB, "the quota"]
     (pair.source / "large").write_bytes(b"1" * size)
     with pytest.raises(FileOperationError, match="does not fit: the quota"):
         synced(pair)
 
 
-def test_a_sync_leaves_no_zeros_for_files_that_vanish_and_brings_them_when_they_are_back(pair: Pair) -> None:
+def test_sync_leaves_no_zeroed_files_for_vanished_sources_and_copies_them_on_return(pair: Pair) -> None:
     (here := pair.source / "in").mkdir()
     (pair.target / "in").mkdir()
     (here / "large").write_bytes(b"1" * 10 * MIB)
@@ -290,7 +290,7 @@ def test_a_sync_leaves_no_zeros_for_files_that_vanish_and_brings_them_when_they_
     assert described(pair.target / "in") == described(here)
 
 
-def test_a_sync_brings_a_file_again_that_has_changed_and_kept_its_time(pair: Pair) -> None:
+def test_sync_resends_a_file_that_changed_with_the_same_mtime(pair: Pair) -> None:
     (large := pair.source / "large").write_bytes(b"1" * 10 * MIB)
     time_ns = large.stat().st_mtime_ns
 
@@ -348,7 +348,7 @@ def entry(path: str, kind: str = "file", **more: Any) -> VolumeEntry:
     ],
     ids=str,
 )
-def test_a_receiver_refuses_what_leads_outside_or_cannot_be(pair: Pair, step: tuple[Any, ...]) -> None:
+def test_receiver_refuses_escaping_or_invalid_entries(pair: Pair, step: tuple[Any, ...]) -> None:
     outside = pair.folder / "outside"
     outside.mkdir()
     (outside / "secret").write_text("secret")
@@ -362,7 +362,7 @@ def test_a_receiver_refuses_what_leads_outside_or_cannot_be(pair: Pair, step: tu
     assert sorted(one.name for one in pair.target.iterdir()) == ["door", "own", "window"]
 
 
-def test_a_receiver_sets_no_setuid_bit_whatever_it_is_told(pair: Pair) -> None:
+def test_receiver_never_sets_a_setuid_bit(pair: Pair) -> None:
     with pair.end("receive") as target:
         target.call(list[str], "change", [("make", *entry("su")), ("finish", *entry("su"))], True)
     assert stat.S_IMODE((pair.target / "su").stat().st_mode) == 0o777
@@ -419,7 +419,7 @@ END = encode_transfer_frame({"is": []})
     ],
     ids=range(11),
 )
-def test_a_source_that_lies_ends_the_pass_before_anything_is_written(
+def test_malformed_source_data_ends_the_pass_before_anything_is_written(
     pair: Pair, answers: list[bytes]
 ) -> None:
     source = TransferEndpoint(Played(*answers), "there", lambda: None)  # type: ignore[arg-type]

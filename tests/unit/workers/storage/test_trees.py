@@ -13,7 +13,7 @@ from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import ensure_bundle_tree
 
 
-def test_only_one_unpacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_starts_unpack_a_bundle_only_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     digest, read = packed(store := BundleStore(tmp_path), "text"), []
 
     def slowly(entry: object) -> list[bytes]:

@@ -37,7 +37,7 @@ def refused(home: Path, allowances: tuple[str, ...] = (), **volume: Any) -> Caus
     return refusal.value.cause
 
 
-def test_a_site_without_root_mounts_a_volume_that_a_database_has_closed() -> None:
+def test_unprivileged_site_mounts_a_volume_that_a_database_made_unreadable() -> None:
     require("root")
     nobody = 65534
     with tempfile.TemporaryDirectory() as home:
@@ -85,7 +85,7 @@ def test_named_volumes_belong_to_their_owner(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "source", ["..", ".", "", ".hidden", "a/../../b", "../b", "a b", "~", "$HOME", "a\0b", "/", "/etc", "a/b"]
 )
-def test_ways_out_are_refused(tmp_path: Path, source: str) -> None:
+def test_volume_sources_that_escape_the_owner_folder_are_refused(tmp_path: Path, source: str) -> None:
     assert refused(tmp_path, src=source) is Cause.CONFINEMENT
 
 
@@ -148,7 +148,7 @@ def test_a_node_in_a_container_refuses_paths_of_its_own_image(
     assert made(tmp_path, allowed, src="/dev/shm") == Path("/dev/shm")  # a mount point
 
 
-def test_destinations_and_kinds(tmp_path: Path) -> None:
+def test_mount_has_its_destination_and_an_unknown_volume_type_is_refused(tmp_path: Path) -> None:
     volume = {"type": "local", "name": "data", "src": "data"}
     (mount,) = prepare_volume_mounts([volume], home=tmp_path, owner_did=OWNER, allowances=())
     assert (mount.destination, mount.read_only) == ("/data", False)
@@ -157,7 +157,7 @@ def test_destinations_and_kinds(tmp_path: Path) -> None:
     assert refused(tmp_path, type="glusterfs", src="data") is Cause.START_FAILED
 
 
-def test_use_is_counted_once_and_not_through_links(tmp_path: Path) -> None:
+def test_folder_size_counts_hard_links_once_and_skips_symlinks(tmp_path: Path) -> None:
     (tmp_path / "a").write_bytes(b"x" * 100_000)
     (tmp_path / "sub").mkdir()
     (tmp_path / "sub" / "same").hardlink_to(tmp_path / "a")
@@ -178,7 +178,7 @@ def own_socket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize("source", ["/var/run/docker.sock", "/run/docker.sock"])
-def test_the_usual_path_of_the_socket_leads_to_the_nodes_engine(
+def test_standard_docker_socket_path_maps_to_the_engine_of_the_node(
     tmp_path: Path, own_socket: Path, source: str
 ) -> None:
     assert made(tmp_path / "home", ("docker_socket",), src=source) == own_socket
@@ -187,7 +187,7 @@ def test_the_usual_path_of_the_socket_leads_to_the_nodes_engine(
 
 
 @pytest.mark.parametrize("source", ["shared", "shared/engine", "shared/engine/api"])
-def test_an_allowed_folder_does_not_give_a_socket_of_any_name_away(
+def test_host_path_allowance_does_not_expose_the_docker_socket(
     tmp_path: Path, own_socket: Path, source: str
 ) -> None:
     path = tmp_path / source

@@ -29,7 +29,7 @@ def pair() -> tuple[Channel, Channel]:
     return Channel(name, serves=False), Channel(name, serves=True)
 
 
-def test_what_was_sent_before_the_close_arrives_in_its_order() -> None:
+def test_messages_sent_before_close_arrive_in_order() -> None:
     asking, serving = pair()
     for message in (b"\xff", "text", b""):
         serving.send(message)
@@ -39,7 +39,7 @@ def test_what_was_sent_before_the_close_arrives_in_its_order() -> None:
         asking.recv()
 
 
-def test_bytes_wait_for_a_slow_reader_and_give_up_when_it_leaves() -> None:
+def test_sender_blocks_on_a_slow_reader_and_fails_when_it_leaves() -> None:
     asking, serving = pair()
     with ThreadPoolExecutor(1) as thread:
         flood = thread.submit(lambda: [serving.send(b"x") for _ in range(1_000)])
@@ -61,7 +61,7 @@ def test_a_side_whose_process_has_died_is_noticed_after_its_last_message() -> No
         asking.recv()
 
 
-def test_a_node_that_has_not_begun_yet_is_awaited_until_it_is_due() -> None:
+def test_receive_waits_for_a_late_node_until_the_deadline() -> None:
     asking = Channel(secrets.token_hex(8), serves=False)
     with pytest.raises(TimeoutError):
         asking.recv(0.1)
@@ -70,7 +70,7 @@ def test_a_node_that_has_not_begun_yet_is_awaited_until_it_is_due() -> None:
         asking.recv()
 
 
-def test_only_a_channel_that_somebody_holds_is_renewed() -> None:
+def test_only_a_channel_in_use_has_its_expiry_renewed() -> None:
     held, dropped = pair()
     keys = held.presence, dropped.presence
     del dropped
@@ -81,7 +81,7 @@ def test_only_a_channel_that_somebody_holds_is_renewed() -> None:
     assert channel.get_channel_redis().ttl(keys[1]) > channel.EXPIRY_S
 
 
-async def test_an_event_loop_speaks_with_a_thread() -> None:
+async def test_async_and_threaded_ends_exchange_messages() -> None:
     asking, serving = pair()
     carrier = AsyncChannel(serving)
     asking.send(b"there")

@@ -16,7 +16,7 @@ from workers.streams.connection.threads import run_in_connection_thread
 pytestmark = pytest.mark.django_db
 
 
-async def test_a_silent_site_holds_only_one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unresponsive_site_occupies_only_one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     go_on = threading.Event()
 
     def silent(allocation: Allocation, port: int, host) -> site.PortTicket:

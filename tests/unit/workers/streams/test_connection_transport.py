@@ -88,7 +88,7 @@ async def test_a_reader_that_pauses_is_not_sent_more_than_the_window():
         assert wire.most <= WINDOW
 
 
-async def test_what_was_sent_before_a_close_arrives_and_an_idle_service_is_left():
+async def test_data_sent_before_close_arrives_and_the_idle_service_connection_ends():
     """A client that closes its socket leaves a service that would never say a word: its connection must end."""
     async with asyncio.timeout(PATIENCE_S):
         _, client, site = pair()
@@ -100,7 +100,7 @@ async def test_what_was_sent_before_a_close_arrives_and_an_idle_service_is_left(
         await carrying
 
 
-async def test_a_message_that_is_none_ends_the_connection():
+async def test_malformed_message_ends_the_connection():
     async with asyncio.timeout(PATIENCE_S):
         wire, here, there = pair()
         wire.other.arriving.put_nowait("[1]")

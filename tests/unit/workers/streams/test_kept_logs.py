@@ -34,7 +34,7 @@ def text(folder: Path, stream: str = "both", **how: Any) -> bytes:
 
 @settings(deadline=None)
 @given(LINES, st.integers(0, 25))
-def test_both_streams_are_one_text_in_the_order_of_writing(drawn: list[tuple[int, bytes]], tail: int) -> None:
+def test_stdout_and_stderr_are_merged_in_write_order(drawn: list[tuple[int, bytes]], tail: int) -> None:
     lines = [(number, data.replace(b"\n", b"") + b"\n") for number, data in drawn]
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -58,7 +58,7 @@ def test_since_and_until_cut_by_time(tmp_path: Path) -> None:
     assert text(tmp_path, since_ns=99_000 * MS) == b""
 
 
-def test_a_line_that_the_turn_of_files_cuts_is_one_line(tmp_path: Path) -> None:
+def test_line_split_by_log_rotation_is_read_as_one_line(tmp_path: Path) -> None:
     log = RotatingLog(str(tmp_path / "stdout.log"), 0)  # the least: 65536 bytes a file
     log.write(b"first\n" + b"x" * 60_000, 1000 * MS)
     log.write(b"y" * 10_000 + b"\nlast\n", 2000 * MS)
@@ -70,7 +70,7 @@ def test_a_line_that_the_turn_of_files_cuts_is_one_line(tmp_path: Path) -> None:
     assert part.before == 60_006
 
 
-def test_lines_longer_than_a_chunk(tmp_path: Path) -> None:
+def test_tail_handles_lines_longer_than_a_chunk(tmp_path: Path) -> None:
     long = b"x" * (3 * files.CHUNK_BYTES)
     (tmp_path / "stdout.log").write_bytes(b"first\n" + long + b"\nlast\n")
     assert text(tmp_path, "stdout", tail=1) == b"last\n"

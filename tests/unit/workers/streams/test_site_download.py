@@ -103,7 +103,7 @@ def count_requests(there) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize(("release", "requests"), [("0.5.0", (1, 2)), ("0.4.0", (0, 12))])
-def test_content_travels_in_one_stream_unless_the_site_is_older(link, there, release, requests):
+def test_content_is_sent_in_one_stream_unless_the_site_is_older(link, there, release, requests):
     Peer.objects.update(version=release)
     assert fetch_file(link) == CONTENT
     assert count_requests(there) == requests
@@ -188,7 +188,7 @@ def test_running_stream_ends_with_its_allocation_or_its_grant(link, there, row, 
     assert refused.value.code == code
 
 
-def test_limit_of_the_owner_holds_for_a_stream(link, monkeypatch):
+def test_owner_storage_limit_applies_to_streamed_downloads(link, monkeypatch):
     monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", len(CONTENT) - 1)
     with pytest.raises(Refusal, match="your files on this site"):
         fetch_file(link)

@@ -55,7 +55,7 @@ def orchestrator(here: House) -> Iterator[Other]:
         yield other
 
 
-def test_whose_job_is_told_may_ask_for_its_log_however_long_it_runs(orchestrator: Other) -> None:
+def test_job_owner_can_read_logs_of_a_long_running_job(orchestrator: Other) -> None:
     path = f"{build_ensemble_path(ID)}/allocation/logs"
     for _ in range(2):
         Token.objects.update(expires_at=timezone.now())
@@ -66,9 +66,7 @@ def test_whose_job_is_told_may_ask_for_its_log_however_long_it_runs(orchestrator
 
 
 @pytest.mark.parametrize("odd", ["x", {}, {"Wanted": True, "LeaseSeconds": "long"}])
-def test_an_answer_that_makes_no_sense_confirms_the_job_and_changes_no_lease(
-    orchestrator: Other, odd: Any
-) -> None:
+def test_malformed_reply_confirms_the_job_without_changing_its_lease(orchestrator: Other, odd: Any) -> None:
     orchestrator.answer = lambda envelope: odd
     before = timezone.now()
     Job.objects.update(next_at=before, lease_s=20)

@@ -38,7 +38,7 @@ def test_no_periodic_task_runs_twice_at_once() -> None:
 
 
 @pytest.mark.django_db
-def test_a_sample_is_taken_of_the_local_node_and_none_before_there_is_one() -> None:
+def test_usage_is_sampled_only_once_the_local_node_exists() -> None:
     monitor.sample()
     assert not UsageSample.objects.exists()
     node = make_node()
@@ -49,7 +49,7 @@ def test_a_sample_is_taken_of_the_local_node_and_none_before_there_is_one() -> N
 
 
 @pytest.mark.django_db
-def test_overdue_promises_are_taken_back() -> None:
+def test_expired_reservations_are_released() -> None:
     node = make_node()
     commit(
         node,
@@ -64,7 +64,7 @@ def test_overdue_promises_are_taken_back() -> None:
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_old_samples_are_forgotten() -> None:
+def test_old_usage_samples_are_deleted() -> None:
     node = make_node()
     long_ago = timezone.now() - timedelta(days=400)
     UsageSample.objects.create(node=node, at=long_ago, cpu_percent=1, ram_used_bytes=1, disk_used_bytes=1)

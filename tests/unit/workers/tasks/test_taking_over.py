@@ -17,7 +17,7 @@ from workers.tasks import execute
 
 
 @pytest.mark.django_db
-def test_nothing_that_fails_keeps_the_executions_from_being_compared(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_executions_are_reconciled_even_if_other_startup_steps_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     node, done = world.make_node(), []
 
     def fail(*_: object, **__: object) -> None:
@@ -33,7 +33,7 @@ def test_nothing_that_fails_keeps_the_executions_from_being_compared(monkeypatch
 
 
 @pytest.mark.django_db
-def test_claims_of_the_worker_before_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leases_of_the_previous_worker_are_cleared(monkeypatch: pytest.MonkeyPatch) -> None:
     node = world.make_node()
     deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
     Part.objects.create(deployment=deployment, site="did:key:zOther", epoch=1, lease_until=timezone.now())
